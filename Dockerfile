@@ -1,4 +1,4 @@
-# One image for nodes (`serve`) and the operator (`operator`).
+# One image for nodes (`serve`), gateways (`gateway`) and the operator (`operator`).
 #
 #   docker build -t contextstore .
 #

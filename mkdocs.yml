@@ -38,6 +38,7 @@ nav:
       - Windows: using/windows.md
       - Formats: using/formats.md
       - Self-hosted models: using/self-hosted.md
+      - The Responses API: using/gateway.md
       - Policies: using/policies.md
       - A whole chat product: using/chat.md
       - Search and memory: using/memory.md
@@ -100,6 +101,7 @@ nav:
           - Search: design/search.md
           - Recall: design/recall.md
           - Formats: design/formats.md
+          - Gateway: design/gateway.md
           - Feedback and cost: design/feedback.md
           - Tokens: design/tokens.md
           - Privacy: design/privacy.md

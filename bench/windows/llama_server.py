@@ -8,29 +8,18 @@ sent as it came, and in the shape for the template. Exits with 1 if the second i
 The first run installs llama.cpp (1 GB) and converts SmolLM2-135M-Instruct into build/.
 """
 
-import os
-import socket
-import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tools"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
 import chat_templates
-import programs
 from chat_templates import Json
-
-ROOT = programs.ROOT
-CONVERTER = ROOT / "bench/peers/gguf_model"
-INSTALLED = ROOT / "build/peers/gguf_model"
-WEIGHTS = ROOT / "build/data/SmolLM2-135M-Instruct.gguf"
-START_TIMEOUT_S = 120
+from support.gateway.llama import WEIGHTS, running_llama, served
 
 QUESTIONS = (
     "What is the capital of France?",
@@ -60,18 +49,14 @@ LOOKUPS: list[Json] = [
 
 
 def main() -> None:
-    programs.provide("llama.cpp")
     chat_templates.download()
-    convert()
-    llama: list[str | Path] = ["llama-server", "--model", WEIGHTS, "--ctx-size", "512"]
-    llama += ["--parallel", "1", "--threads", "1", "--jinja"]
     strict: list[str | Path] = ["--chat-template-file", chat_templates.FOLDER / "trl/gemma3.jinja"]
     refused = 0
     with tempfile.TemporaryDirectory() as folder:
         store = [sys.executable, "-m", "context_node", "serve", "--data-dir", folder]
         with served([*store, "--drain-s", "0"], "/health/ready") as node:
             for family, options in ((WEIGHTS.name, []), ("gemma-3-27b-it", strict)):
-                with served([*llama, *options], "/health") as model:
+                with running_llama(512, *options) as model:
                     refused += converse(node, model, family)
     sys.exit(1 if refused else 0)
 
@@ -115,46 +100,6 @@ def converse(node: httpx.Client, model: httpx.Client, family: str) -> int:
             summaries += 1
     print(f"{len(QUESTIONS)} requests, {summaries} summaries, {refused} refused")
     return refused
-
-
-def convert() -> None:
-    """Make the model's file, unless build/ has it."""
-    if WEIGHTS.exists():
-        return
-    install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
-    install += ["--target", str(INSTALLED), "--no-deps", "--require-hashes"]
-    subprocess.run([*install, "-r", CONVERTER / "requirements.lock"], check=True)
-    environment = {**os.environ, "PYTHONPATH": str(INSTALLED)}
-    subprocess.run([sys.executable, CONVERTER / "convert.py", WEIGHTS], env=environment, check=True)
-
-
-@contextmanager
-def served(command: Sequence[str | Path], ready_path: str) -> Iterator[httpx.Client]:
-    """A client of a server that runs on a free port of the loopback address."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    with (
-        tempfile.TemporaryFile() as log,
-        subprocess.Popen([*command, "--port", str(port)], stdout=log, stderr=log) as process,
-        httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=120, trust_env=False) as client,
-    ):
-        try:
-            deadline = time.monotonic() + START_TIMEOUT_S
-            while not _is_ready(client, ready_path):
-                if process.poll() is not None or time.monotonic() > deadline:
-                    log.seek(0)
-                    sys.exit(f"{command[0]} did not start:\n{log.read().decode()[-2000:]}")
-                time.sleep(0.2)
-            yield client
-        finally:
-            process.terminate()
-
-
-def _is_ready(client: httpx.Client, path: str) -> bool:
-    try:
-        return client.get(path).is_success
-    except httpx.TransportError:
-        return False
 
 
 if __name__ == "__main__":

@@ -9,15 +9,19 @@ reports the reason when it is called, and does not affect the others.
 
 import gc
 import platform
+import signal
 import sys
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from pkgutil import resolve_name
+from subprocess import PIPE, Popen
+from threading import Thread
 from typing import ClassVar, NamedTuple
 
 import click
 
 from context_node import __version__
+from context_node.config.settings import Settings
 from context_node.config.sources import SettingsError, load_settings, setting_options
 from context_node.server.exits import CannotStart
 
@@ -143,25 +147,27 @@ def main() -> None:
 
 
 @click.command("dev")
+@click.option("--upstream", metavar="URL", help="Also run a gateway for this model server.")
 @setting_options(defaults=DEV_DEFAULTS)
-def dev(flags: dict[str, object], config: Path | None) -> None:
+def dev(flags: dict[str, object], config: Path | None, upstream: str | None) -> None:
     """Run one node on this machine, for development.
 
     It needs no other service and, on a loopback address, no API key. The data is in one directory.
     It stores data as safely as `serve`; only the log format and the shutdown are different. Ctrl-C
-    stops it.
+    stops it. The options of a gateway are variables here, such as CONTEXTSTORE_GATEWAY_PORT.
 
     Examples:
 
     \b
         contextstore dev
+        contextstore dev --upstream http://127.0.0.1:8080
         contextstore dev --port 4100 --data-dir ~/try
         contextstore dev --default-token-budget 4000
         CONTEXTSTORE_PORT=4100 contextstore dev
 
     More settings are available as flags: see docs/reference/settings.md.
     """
-    run_node(flags, config, DEV_DEFAULTS, is_dev=True)
+    run_node(flags, config, DEV_DEFAULTS, is_dev=True, upstream=upstream)
 
 
 @click.command("serve")
@@ -187,7 +193,12 @@ def serve(flags: dict[str, object], config: Path | None) -> None:
 
 
 def run_node(
-    flags: dict[str, object], config: Path | None, defaults: dict[str, object], *, is_dev: bool
+    flags: dict[str, object],
+    config: Path | None,
+    defaults: dict[str, object],
+    *,
+    is_dev: bool,
+    upstream: str | None = None,
 ) -> None:
     """Load the settings, run a node until a signal, and exit with the node's exit code. Raises
     `CannotStart` for invalid settings."""
@@ -195,6 +206,8 @@ def run_node(
         loaded = load_settings(flags=flags, config=config, defaults=defaults)
     except SettingsError as error:
         raise CannotStart("\n".join(error.problems)) from error
+    if upstream is not None:
+        _start_gateway(upstream, loaded.settings)
     # Modules live as long as the process, so the garbage collector would scan them for nothing.
     gc.disable()
     from context_node.server.process import run_process
@@ -202,6 +215,22 @@ def run_node(
     gc.freeze()
     gc.enable()
     sys.exit(run_process(loaded.settings, warnings=loaded.warnings, is_dev=is_dev))
+
+
+def _start_gateway(upstream: str, settings: Settings) -> None:
+    """In a process of its own. Each of the two ends when the other does."""
+    if not settings.port or settings.tls_cert_file:
+        raise CannotStart("--upstream needs a fixed port without TLS. Run `contextstore gateway`.")
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
+    url = f"http://{f'[{host}]' if ':' in host else host}:{settings.port}"
+    command = ["gateway", "--upstream", upstream, "--url", url, "--exit-with-stdin"]
+    child = Popen([sys.executable, "-m", "context_node", *command], stdin=PIPE, process_group=0)
+
+    def stop_with_it() -> None:
+        child.wait()
+        signal.raise_signal(signal.SIGTERM)
+
+    Thread(target=stop_with_it, name="gateway", daemon=True).start()
 
 
 @click.command("version")

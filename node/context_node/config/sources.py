@@ -119,8 +119,8 @@ def unknown_env(env: Mapping[str, str]) -> list[str]:
     """The variables with the prefix CONTEXTSTORE_ that nothing reads, probably by a typo."""
     known = {row.env for row in SPECS} | set(KNOWN_ENV)
     # For a Service named `contextstore`, Kubernetes also sets CONTEXTSTORE_SERVICE_… and
-    # CONTEXTSTORE_PORT_4000_TCP…. These are not typos.
-    link = re.compile(ENV_PREFIX + r"(SERVICE_|PORT_\d+_(TCP|UDP))")
+    # CONTEXTSTORE_PORT_4000_TCP…. These are not typos, nor are the options of a gateway.
+    link = re.compile(ENV_PREFIX + r"(GATEWAY_|SERVICE_|PORT_\d+_(TCP|UDP))")
     return sorted(
         name
         for name in env

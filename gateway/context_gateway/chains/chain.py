@@ -1,0 +1,160 @@
+"""Reads the messages of one context as responses and items."""
+
+import asyncio
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+
+from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
+from context_gateway.protocol.errors import Json
+from context_gateway.protocol.ids import INPUT, group_of
+from contextstore import NotFound, Window
+
+FORMAT = "openai-responses"
+RECORD_PART = "data-response"
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What a response is beside its messages. It has none of their text, so that erasing a message
+    is enough."""
+
+    response: Json
+    """Without `output`."""
+    parent_seq: int
+    """The message before its input; 0 for none."""
+    input_seq: int
+    """The last message before its output."""
+    outputs: dict[str, str]
+    """By id, the `output_digest` of each item."""
+    sent_items: int
+    """The number of items that the client sent."""
+    waits_for_results: bool
+
+    def as_message(self) -> Json:
+        # The store searches a part, except its `metadata`.
+        part = {"type": RECORD_PART, "metadata": msgspec.to_builtins(self)}
+        message = {"id": self.response["id"], "role": "assistant", "parts": [part]}
+        usage = self.response.get("usage")
+        return message | ({"usage": {**usage, "model": self.response["model"]}} if usage else {})
+
+
+class Stored(NamedTuple):
+    seq: int
+    record: Record
+
+
+class Listed(NamedTuple):
+    """Items in the order of the request, each with its seq."""
+
+    items: list[tuple[int, Json]]
+    has_more: bool
+
+
+class Chain:
+    """A context as one tenant sees it. Methods raise the errors of the store's client."""
+
+    def __init__(self, tenant: Tenant, chain_id: str) -> None:
+        self.id = chain_id
+        self.tenant = tenant
+        self.context = tenant.store.context(chain_id)
+        self.path = f"/v1/contexts/{quote(tenant.prefix + chain_id, safe='')}"
+        self.turn = tenant.turns.setdefault(chain_id, asyncio.Lock())
+
+    @property
+    def known(self) -> Known | None:
+        return self.tenant.known.get(self.id)
+
+    def remember(self, known: Known | None) -> None:
+        chains = self.tenant.known
+        chains.pop(self.id, None)
+        if known is not None:
+            chains[self.id] = known
+        if len(chains) > CHAINS_MAX:
+            del chains[next(iter(chains))]
+
+    async def get(self, path: str = "", **query: Any) -> Json:
+        found: Json = await self.tenant.store.request("GET", self.path + path, query=query)
+        return found
+
+    async def message(self, message_id: str, **query: Any) -> Json | None:
+        """None if there is no such context or message."""
+        try:
+            return await self.get(f"/messages/by-id/{quote(message_id, safe='')}", **query)
+        except NotFound:
+            return None
+
+    async def response(self, response_id: str) -> Stored | None:
+        """None if it never existed, or is deleted."""
+        return stored_response(await self.message(response_id))
+
+    async def item(self, item_id: str) -> tuple[int, Json] | None:
+        """With its seq. None if it never existed, or is deleted."""
+        found = await self.message(item_id, format=FORMAT)
+        return (found["seq"], found["messages"][0]) if found and found["messages"] else None
+
+    async def newest(self) -> Json | None:
+        """The last message of the active branch that is no input of an unfinished response."""
+        before: int | None = None
+        while True:
+            page = await self.context.page(before_seq=before, limit=8, media="reference")
+            for message in page.messages[::-1]:
+                group = group_of(message.get("id"))
+                if group is None or group.nonce != INPUT:
+                    return message
+            if (before := page.previous) is None:
+                return None
+
+    async def items(
+        self,
+        low_seq: int,
+        high_seq: int,
+        head_seq: int,
+        limit: int,
+        *,
+        is_descending: bool = False,
+        is_visible: bool = False,
+    ) -> Listed:
+        """Up to `limit` items in (`low_seq`, `high_seq`] of the branch that has `head_seq`, the
+        oldest first unless `is_descending`. `is_visible` leaves out hidden ones."""
+        found: list[tuple[int, Json]] = []
+        cursor: int | None = high_seq + 1 if is_descending else low_seq
+        while cursor is not None and len(found) <= limit and low_seq < high_seq:
+            query = {"before_seq" if is_descending else "after_seq": cursor}
+            count = min(2 * limit + 1, 1000)
+            page = await self.get(
+                "/messages", through=head_seq, limit=count, format=FORMAT, **query
+            )
+            rows = [*zip(page["seqs"], page["messages"], strict=True)]
+            hidden = set(page.get("hidden", ()) if is_visible else ())
+            rows = [row for row in rows if low_seq < row[0] <= high_seq and row[0] not in hidden]
+            found += reversed(rows) if is_descending else rows
+            cursor = page["previous" if is_descending else "next"]
+            if cursor is not None and not low_seq < cursor <= high_seq:
+                break
+        return Listed(found[:limit], len(found) > limit)
+
+    async def has_lost(self, window: Window) -> bool:
+        """Whether the window lacks something because it was too large."""
+        if not window.body["rewritten_version"]:
+            return False
+        explained = await self.context.window("parts", at_version=window.version, explain=True)
+        return any(
+            each.get("reason") in ("trigger", "items", "bytes") for each in explained.explanation
+        )
+
+    async def output(self, stored: Stored) -> list[Json]:
+        """The items of a response that are not erased."""
+        count = len(stored.record.outputs)
+        found = await self.items(stored.seq - 1 - count, stored.seq - 1, stored.seq, count)
+        return [item for _, item in found.items]
+
+
+def stored_response(message: Json | None) -> Stored | None:
+    """None unless the message is a record."""
+    match message:
+        case {"seq": int(seq), "parts": [{"type": str(kind), "metadata": fields}]} if (
+            kind == RECORD_PART
+        ):
+            return Stored(seq, msgspec.convert(fields, Record))
+    return None

@@ -1,0 +1,185 @@
+"""Finds where a request goes on: its chain, the message that it follows, and its new items.
+
+A request names its place by `conversation`, by `previous_response_id`, by an item of
+`/responses/compact`, or by sending a whole history that has the output of an earlier response.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from context_gateway.chains.chain import Chain, Record, Stored, stored_response
+from context_gateway.chains.tenants import Known, Tenant
+from context_gateway.protocol.errors import ApiError, Json, not_found
+from context_gateway.protocol.ids import Group, digest_text, group_of, is_chain, new_chain
+from context_gateway.protocol.items import (
+    CALLS,
+    COMPACTION,
+    REFERENCE,
+    RESULTS,
+    output_digest,
+    prefix_digests,
+)
+from context_gateway.protocol.requests import Request
+from contextstore import NotFound
+
+ANCHORS_MAX = 4
+"""Number of earlier responses that are looked up for one history."""
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    chain: Chain | None
+    """None at the beginning of a new one."""
+    parent_seq: int
+    items: list[Json]
+    """Those that are not stored yet, without references."""
+    digest: str
+    """Of the input as it was sent."""
+    needs_fork: bool = False
+    """The parent is in a conversation, which this request must not change."""
+    assumed: Known | None = None
+    """The parent was not looked up, as it is the `newest` of this. It may be deleted by now."""
+
+
+async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = False) -> Place:
+    """Raises `ApiError` if the request names something that this tenant does not have. With
+    `may_assume`, the caller checks `Place.assumed`."""
+    previous, items = request.body.previous_response_id, request.items
+    digests = prefix_digests(request.conversation or previous or "", items)
+    chain, stored, parent_seq = None, None, 0
+    if may_assume and (group := group_of(previous)):
+        known = tenant.known.get(group.chain)
+        if known is not None and known.newest is not None and known.newest[0] == previous:
+            chain, items = Chain(tenant, group.chain), await resolved(tenant, items)
+            return Place(chain, known.newest[1], items, digest_text(digests[-1]), assumed=known)
+    if request.conversation:
+        chain = await find_conversation(tenant, request.conversation, "conversation")
+        newest = await chain.newest()
+        parent_seq, items = newest["seq"] if newest else 0, _without_repeats(newest, items, digests)
+    elif anchor := None if previous else await _find_anchor(tenant, items, digests):
+        chain, stored, items = anchor
+    else:
+        marks = [at for at, item in enumerate(items) if item["type"] == COMPACTION]
+        if marks:
+            previous, items = items[marks[-1]]["encrypted_content"], items[marks[-1] + 1 :]
+        if previous:
+            chain, stored = await _find_previous(tenant, previous)
+    items = await resolved(tenant, items)
+    if stored is None:
+        return Place(chain, parent_seq, items, digest_text(digests[-1]))
+    needs_fork = "conversation" in stored.record.response
+    return Place(chain, stored.seq, items, digest_text(digests[-1]), needs_fork)
+
+
+async def resolved(tenant: Tenant, items: Sequence[Json]) -> list[Json]:
+    """The items with the stored ones in place of references. Raises `ApiError`."""
+    return [await _resolved(tenant, item) for item in items if item["type"] != COMPACTION]
+
+
+async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:
+    """The chain for the response, and whether it is a new one."""
+    if place.chain is not None and not place.needs_fork:
+        return place.chain, False
+    chain = Chain(tenant, new_chain())
+    if place.chain is not None:
+        await place.chain.context.fork(place.parent_seq, id=chain.id)
+    return chain, True
+
+
+async def find_conversation(tenant: Tenant, name: str, param: str | None = None) -> Chain:
+    """Raises `ApiError` if there is none."""
+    return (await describe_conversation(tenant, name, param))[0]
+
+
+async def describe_conversation(
+    tenant: Tenant, name: str, param: str | None = None
+) -> tuple[Chain, Json]:
+    """With the store's description of its context. Raises `ApiError` if there is none."""
+    try:
+        if is_chain(name):
+            chain = Chain(tenant, name)
+            if (info := await chain.get())["status"] == "active":
+                return chain, info
+    except NotFound:
+        pass
+    raise not_found("conversation", name, param)
+
+
+async def find_response(tenant: Tenant, response_id: str) -> tuple[Chain, Stored] | None:
+    if (group := group_of(response_id)) is None:
+        return None
+    chain = Chain(tenant, group.chain)
+    stored = await chain.response(response_id)
+    return None if stored is None else (chain, stored)
+
+
+def previous_not_found(response_id: str) -> ApiError:
+    text = f"Previous response with id {response_id[:100]!r} not found. Send the history again."
+    return ApiError(400, "previous_response_not_found", text, "previous_response_id")
+
+
+async def _find_previous(tenant: Tenant, response_id: str) -> tuple[Chain, Stored]:
+    if (found := await find_response(tenant, response_id)) is None:
+        raise previous_not_found(response_id)
+    return found
+
+
+def _without_repeats(newest: Json | None, items: list[Json], digests: list[bytes]) -> list[Json]:
+    """With each result of a tool, the AI SDK sends the question and the earlier results again."""
+    stored = stored_response(newest)
+    if stored is None or not stored.record.waits_for_results:
+        return items
+    count, group = stored.record.sent_items, group_of(stored.record.response["id"])
+    if count < len(items) and group is not None and group.digest == digest_text(digests[count]):
+        items = items[count:]
+    if not any(item["type"] in RESULTS for item in items):
+        return items
+    return [item for item in items if _response_of(item) != group]
+
+
+async def _find_anchor(
+    tenant: Tenant, items: list[Json], digests: list[bytes]
+) -> tuple[Chain, Stored, list[Json]] | None:
+    """The last response of a history up to which nothing was changed, and the items after it."""
+    positions: defaultdict[Group, list[int]] = defaultdict(list)
+    for position, item in enumerate(items):
+        if item["type"] == COMPACTION:
+            positions.clear()
+        elif (group := _response_of(item)) is not None:
+            positions[group].append(position)
+    left = ANCHORS_MAX
+    for group, own in reversed(positions.items()):
+        if group.digest != digest_text(digests[own[0]]):
+            continue
+        found = await find_response(tenant, group.response_id)
+        if found is not None and _is_unchanged([items[at] for at in own], found[1].record):
+            return *found, [items[at] for at in range(own[0], len(items)) if at not in own]
+        if not (left := left - 1):
+            break
+    return None
+
+
+def _response_of(item: Json) -> Group | None:
+    """The response that has the item in its output. Clients may drop the `id` of a call."""
+    group = group_of(item.get("id")) or (
+        group_of(item["call_id"]) if item["type"] in CALLS else None
+    )
+    return group if group is not None and group.is_response else None
+
+
+def _is_unchanged(items: Sequence[Json], record: Record) -> bool:
+    sent = [
+        record.outputs.get(item["id"], "?") if item["type"] == REFERENCE else output_digest(item)
+        for item in items
+    ]
+    return sorted(filter(None, sent)) == sorted(filter(None, record.outputs.values()))
+
+
+async def _resolved(tenant: Tenant, item: Json) -> Json:
+    if item["type"] != REFERENCE:
+        return item
+    group = group_of(item["id"])
+    if group is None or (found := await Chain(tenant, group.chain).item(item["id"])) is None:
+        raise not_found("item", item["id"], "input")
+    return found[1]

@@ -1,0 +1,238 @@
+"""Stores the input of a response and gets its window, and later stores its output.
+
+Instructions and tools belong to one request, but are settings of a whole context. So each window
+is read on the condition that nothing has changed since the settings were compared.
+"""
+
+import asyncio
+import random
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from context_gateway.chains.chain import FORMAT, Chain, Record
+from context_gateway.chains.places import Place
+from context_gateway.chains.tenants import Known
+from context_gateway.protocol.errors import ApiError, Json
+from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
+from contextstore import Conflict, Deleted, NotFound, Window
+
+BATCH_ITEMS, BATCH_BYTES = 500, 2 << 20
+"""Half of what the store takes in one append."""
+ATTEMPTS, PAUSE_S = 40, 0.02
+
+OF_REQUEST = ("model", "instructions", "tools")
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """A stored input, which ends at `input_seq`, and the window for its answer."""
+
+    parent_seq: int
+    input_seq: int
+    window: Window
+
+
+async def configure(chain: Chain, settings: Json) -> Known:
+    """Create the context, or change these members of it (`PUT /contexts/{id}`)."""
+    info = await chain.tenant.store.request("PUT", chain.path, settings, key=random_text(20))
+    chain.remember(known := Known(info["version"], settings))
+    return known
+
+
+async def keep(chain: Chain) -> None:
+    """Give a context the retention of its policy or the cluster. Raises `NotFound`."""
+    await chain.get()  # The PUT would create it again after an erasure.
+    await chain.context.update(retention=None)
+
+
+async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
+    """Append the new items behind their parent. A repeat of a request finds them by their ids, and
+    stores nothing. `settings` are members of `PUT /contexts/{id}`."""
+    parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
+    request = [parent_seq, items, [settings.get(name) for name in OF_REQUEST]]
+    group = Group(chain.id, digest_text(msgspec.json.encode(request)), INPUT)
+    batches = [*_batches(group, items)]
+    async with chain.turn:
+        for _ in range(2 if len(batches) == 1 else 0):  # What this gateway knows may be old.
+            known = await _settled(chain, settings)
+            if known is not assumed:
+                await _check_parent(chain, assumed)
+            if window := await _step(chain, parent_seq, batches[0], known):
+                return Opened(parent_seq, window.body["head_seq"], window)
+            if chain.known is not None:
+                break
+        await _check_parent(chain, assumed)
+        input_seq = await _append(chain, parent_seq, batches)
+        if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
+            # They were deleted since an equal request.
+            again = _batches(group._replace(digest=random_text()), items)
+            input_seq = await _append(chain, parent_seq, [*again])
+        return Opened(parent_seq, input_seq, await _read(chain, input_seq, settings, None))
+
+
+async def reopen_window(chain: Chain, opened: Opened, settings: Json, budget: int | None) -> Opened:
+    """The window for the same input with other settings, and at most `budget` tokens."""
+    async with chain.turn:
+        return replace(opened, window=await _read(chain, opened.input_seq, settings, budget))
+
+
+async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
+    """Append the output and the record behind their input."""
+    messages = [*output, record.as_message()]
+    async with chain.turn:
+        known, version = chain.known, opened.window.version
+        try:
+            # Only an answer on the active branch corrects the store's count by its usage.
+            appended = await chain.context.append(
+                messages, window=opened.window, if_version=version
+            )
+        except Conflict as conflict:
+            if isinstance(conflict, Deleted):
+                raise
+            if "conversation" in record.response:
+                return await _commit_last(chain, opened, output, record)
+            appended = await chain.context.append(messages, parent=opened.input_seq)
+        if known is None or known.version + 1 != appended.version:
+            return chain.remember(None)
+        newest = (
+            None if "conversation" in record.response else (record.response["id"], appended.seq)
+        )
+        chain.remember(Known(appended.version, known.settings, newest))
+
+
+async def _commit_last(
+    chain: Chain, opened: Opened, output: Sequence[Json], record: Record
+) -> None:
+    """A conversation has no branches. If it has grown since the input, the response goes behind."""
+    for _ in range(ATTEMPTS):
+        last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
+        parent_seq, copies = opened.input_seq, list[Json]()
+        if newest is not None and newest["seq"] != opened.parent_seq:
+            own = await chain.items(opened.parent_seq, opened.input_seq, opened.input_seq, 10**6)
+            parent_seq, group = newest["seq"], Group(chain.id, random_text(), INPUT)
+            copies = named(group, [item for _, item in own.items])
+            input_seq = last_seq + len(copies) if copies else parent_seq
+            record = msgspec.structs.replace(record, parent_seq=parent_seq, input_seq=input_seq)
+        try:
+            messages = [*copies, *output, record.as_message()]
+            await chain.context.append(messages, parent=parent_seq, if_seq=last_seq)
+            return chain.remember(None)
+        except Conflict as conflict:
+            await _pause(conflict)
+    raise _busy()
+
+
+async def add_items(chain: Chain, items: Sequence[Json]) -> list[Json]:
+    """Append items to a conversation. Returns them with their ids."""
+    batch = named(Group(chain.id, random_text(), ADDED), items)
+    async with chain.turn:
+        for _ in range(ATTEMPTS):
+            last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
+            try:
+                parent_seq = newest["seq"] if newest else 0
+                await chain.context.append(batch, format=FORMAT, parent=parent_seq, if_seq=last_seq)
+                return batch
+            except Conflict as conflict:
+                await _pause(conflict)
+    raise _busy()
+
+
+async def add_record(chain: Chain, parent_seq: int, items: Sequence[Json], response: Json) -> None:
+    """Store items and a response without output, for which no model was asked."""
+    group = Group(chain.id, random_text(), INPUT)
+    input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
+    record = Record(response, parent_seq, input_seq, {}, len(items), False)
+    await chain.context.append(record.as_message(), parent=input_seq)
+
+
+def named(group: Group, items: Sequence[Json]) -> list[Json]:
+    return [{**item, "id": group.item_id(item["type"], at)} for at, item in enumerate(items)]
+
+
+def _batches(group: Group, items: Sequence[Json]) -> Iterator[list[Json]]:
+    batch, size = list[Json](), 0
+    for item in named(group, items):
+        own = len(msgspec.json.encode(item)) if len(items) > 1 else 0
+        if batch and (size + own > BATCH_BYTES or len(batch) == BATCH_ITEMS):
+            yield batch
+            batch, size = [], 0
+        batch.append(item)
+        size += own
+    if batch:
+        yield batch
+
+
+async def _check_parent(chain: Chain, assumed: Known | None) -> None:
+    if assumed and assumed.newest and await chain.response(assumed.newest[0]) is None:
+        raise NotFound("The previous response is deleted.")
+
+
+async def _step(chain: Chain, parent_seq: int, batch: list[Json], known: Known) -> Window | None:
+    """The usual way, in one request. None if the items were stored before, or if another gateway
+    has written too; then `known` is forgotten."""
+    try:
+        window = await chain.context.step(
+            "openai", batch, message_format=FORMAT, parent=parent_seq, if_version=known.version
+        )
+    except Conflict as conflict:
+        chain.remember(None)
+        if isinstance(conflict, Deleted):
+            raise
+        return None
+    if window.appended is None or not known.version < window.appended.version == window.version:
+        return None
+    chain.remember(Known(window.version, known.settings))
+    return window
+
+
+async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) -> int:
+    for batch in batches:
+        parent_seq = (await chain.context.append(batch, format=FORMAT, parent=parent_seq)).seq
+    return parent_seq
+
+
+async def _lacks_some(chain: Chain, parent_seq: int, input_seq: int, count: int) -> bool:
+    return len((await chain.items(parent_seq, input_seq, input_seq, count)).items) < count
+
+
+async def _read(chain: Chain, head_seq: int, settings: Json, budget: int | None) -> Window:
+    for _ in range(ATTEMPTS):
+        chain.remember(None)
+        version = (await _settled(chain, settings)).version
+        try:
+            version = (await chain.context.switch_branch(head=head_seq, if_version=version)).version
+            window = await chain.context.window("openai", budget=budget, if_version=version)
+        except Conflict as conflict:
+            await _pause(conflict)
+        else:
+            chain.remember(Known(version, settings))
+            return window
+    raise _busy()
+
+
+async def _settled(chain: Chain, settings: Json) -> Known:
+    """Give the context these settings, unless it had them at the version that is known."""
+    if (known := chain.known) is not None and _has(known.settings, settings):
+        return known
+    if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
+        raise Deleted("The context is deleted.")
+    if not _has(info, settings):
+        return await configure(chain, settings)
+    chain.remember(known := Known(info["version"], settings))
+    return known
+
+
+def _has(present: Json, settings: Json) -> bool:
+    return all(present.get(name) == value for name, value in settings.items())
+
+
+async def _pause(conflict: Conflict) -> None:
+    if conflict.code != "version_conflict":
+        raise conflict
+    await asyncio.sleep(random.uniform(0, PAUSE_S))
+
+
+def _busy() -> ApiError:
+    return ApiError(503, "conversation_busy", "Many requests write to this chat. Retry.", None, "1")

@@ -1,0 +1,30 @@
+"""The gateway's metrics for Prometheus. docs/using/gateway.md lists them."""
+
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
+
+PREFIX = "contextstore_gateway"
+
+
+class Metrics:
+    def __init__(self) -> None:
+        self.registry = CollectorRegistry()
+        ProcessCollector(registry=self.registry)
+        self.requests = self._counter("requests", "Requests, by their result.", "route", "status")
+        self.calls = self._counter("upstream_calls", "Calls of the model, by result.", "outcome")
+        self.tokens = self._counter("tokens", "Tokens that the model's server counted.", "kind")
+        for outcome in ("ok", "overflow", "refused", "failed", "cancelled"):
+            self.calls.labels(outcome)
+        self.upstream_up = Gauge(
+            f"{PREFIX}_upstream_up",
+            "Whether the model's server answered the last check.",
+            registry=self.registry,
+        )
+        self.window_seconds = Histogram(
+            f"{PREFIX}_window_seconds",
+            "Time to store an input and to get its window.",
+            buckets=(0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5),
+            registry=self.registry,
+        )
+
+    def _counter(self, name: str, text: str, *labels: str) -> Counter:
+        return Counter(f"{PREFIX}_{name}", text, labels, registry=self.registry)

@@ -1,0 +1,133 @@
+"""The command `contextstore gateway`."""
+
+import logging
+import os
+import re
+import signal
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+
+from context_gateway.settings import Settings
+
+DRAIN_S = 120.0
+"""How long running responses may go on after SIGTERM."""
+IDLE_S = 620.0
+"""Longer than clients and load balancers keep an idle connection."""
+
+
+def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+    except ValueError:
+        is_valid = False
+    if not is_valid or parts.username or parts.query:
+        raise click.BadParameter("give a URL without a key, such as http://127.0.0.1:8080/v1")
+    base = url.rstrip("/").removesuffix("/chat/completions")
+    return base if urlsplit(base).path else f"{base}/v1"
+
+
+@click.command(
+    context_settings={"auto_envvar_prefix": "CONTEXTSTORE_GATEWAY", "show_default": True}
+)
+@click.option(
+    "--upstream",
+    required=True,
+    metavar="URL",
+    callback=_base_url,
+    help="The base URL of a server of Chat Completions, such as http://127.0.0.1:8080/v1.",
+)
+@click.option(
+    "--upstream-key-file",
+    type=click.Path(path_type=Path),
+    help="A file with the key for the model's server. It is read again every ten seconds.",
+)
+@click.option(
+    "--url",
+    envvar="CONTEXTSTORE_URL",
+    default="http://127.0.0.1:4000",
+    help="Nodes of the store, separated by commas.",
+)
+@click.option("--host", default="127.0.0.1", help="The address to listen on; empty for all.")
+@click.option("--port", default=4080, type=click.IntRange(0, 65535), help="The port to listen on.")
+@click.option(
+    "--context-tokens",
+    type=click.IntRange(min=64),
+    help="The tokens that the model takes, with its answer. Needed for a"
+    " server that cuts a longer input in silence, such as Ollama.",
+)
+@click.option("--model-family", help="The real name of the model, if requests use an alias.")
+@click.option("--policy", help="The named policy of new chats. The default is the store's.")
+@click.option(
+    "--truncation",
+    type=click.Choice(["auto", "disabled"]),
+    default="auto",
+    help="For requests that name none: fit the input, or fail if it is too long.",
+)
+@click.option(
+    "--upstream-timeout-s",
+    default=300.0,
+    type=click.FloatRange(min=0, min_open=True),
+    help="How long the model's server may be silent.",
+)
+@click.option(
+    "--allow-open", is_flag=True, help="Serve other machines even if the store needs no API key."
+)
+@click.option("--exit-with-stdin", is_flag=True, hidden=True)
+def gateway(exit_with_stdin: bool, **options: Any) -> None:
+    """Serve OpenAI's Responses API in front of a model's server.
+
+    Conversations are stored, and the model always gets a window that fits. Callers use their key
+    of Context Store. The key for the model's server is read from UPSTREAM_API_KEY. Each option can
+    be a variable, such as CONTEXTSTORE_GATEWAY_PORT.
+
+    Examples:
+
+    \b
+        contextstore gateway --upstream http://127.0.0.1:8080
+        contextstore gateway --upstream http://127.0.0.1:11434 --context-tokens 4096
+    """
+    # `contextstore --help` loads this module.
+    import uvloop
+    from aiohttp import web
+
+    from context_gateway.routes.app import make_app
+
+    settings = Settings(upstream_api_key=os.environ.get("UPSTREAM_API_KEY", "").strip(), **options)
+    logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
+    if exit_with_stdin:
+        threading.Thread(target=_stop_at_end_of_stdin, daemon=True).start()
+    address = f"http://{settings.host}:{settings.port}/v1"
+
+    def announce(text: str) -> None:
+        bound = re.search(r"http://\S+:\d+", text)  # With port 0, only aiohttp knows it.
+        click.echo(f"Responses API: {f'{bound[0]}/v1' if bound else address}", err=True)
+
+    try:
+        web.run_app(
+            make_app(settings),
+            host=settings.host or None,
+            port=settings.port,
+            print=announce,
+            access_log=None,
+            handler_cancellation=True,
+            keepalive_timeout=IDLE_S,
+            shutdown_timeout=1 if exit_with_stdin else DRAIN_S,
+            loop=uvloop.new_event_loop(),
+        )
+    except OSError as error:
+        raise click.UsageError(
+            f"Cannot listen on {address}: {error.strerror}. Choose another port."
+        ) from error
+
+
+def _stop_at_end_of_stdin() -> None:
+    """The process that has started this one has ended."""
+    while os.read(sys.stdin.fileno(), 1024):
+        pass
+    os.kill(os.getpid(), signal.SIGTERM)

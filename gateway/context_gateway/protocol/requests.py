@@ -1,0 +1,177 @@
+"""Reads the body of `POST /v1/responses`, and says what the model and the caller get of it."""
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal, TypeVar
+
+import msgspec
+from msgspec import Meta
+
+from context_gateway.protocol.errors import Json, invalid, unsupported
+from context_gateway.protocol.items import parse_items
+from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
+
+Truncation = Literal["auto", "disabled"]
+Metadata = Annotated[dict[str, str], Meta(max_length=16)]
+Shape = TypeVar("Shape")
+
+
+class Named(msgspec.Struct):
+    id: str
+
+
+class Text(msgspec.Struct):
+    format: Json | None = None
+    verbosity: str | None = None
+
+
+class Reasoning(msgspec.Struct):
+    effort: str | None = None
+    summary: str | None = None
+
+
+class Sampling(msgspec.Struct, omit_defaults=True):
+    """Options that the model gets as they are. Those behind `top_p` are for `extra_body`."""
+
+    temperature: float | None = None
+    top_p: float | None = None
+    presence_penalty: float | None = None
+    frequency_penalty: float | None = None
+    repetition_penalty: float | None = None
+    top_k: int | None = None
+    min_p: float | None = None
+    seed: int | None = None
+    stop: str | list[str] | None = None
+    chat_template_kwargs: Json | None = None
+
+
+class Body(Sampling):
+    """Other members have no effect."""
+
+    model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+    input: str | list[Any] | None = None
+    instructions: str | None = None
+    previous_response_id: str | None = None
+    conversation: str | Named | None = None
+    tools: list[Json] | None = None
+    tool_choice: Literal["auto", "none", "required"] | Json | None = None
+    parallel_tool_calls: bool | None = None
+    stream: bool | None = None
+    store: bool | None = None
+    truncation: Truncation | None = None
+    max_output_tokens: Annotated[int, Meta(ge=1)] | None = None
+    top_logprobs: Annotated[int, Meta(ge=0, le=20)] | None = None
+    include: list[str] | None = None
+    text: Text | None = None
+    reasoning: Reasoning | None = None
+    metadata: Metadata | None = None
+    user: str | None = None
+    safety_identifier: str | None = None
+    prompt_cache_key: str | None = None
+    background: bool | None = None
+    prompt: Json | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A valid request for a response."""
+
+    body: Body
+    model: str
+    items: list[Json]
+    tools: Tools
+    tool_choice: str | Json
+    conversation: str | None
+    truncation: Truncation
+
+    @property
+    def is_stored(self) -> bool:
+        return self.body.store is not False
+
+    def options(self, *, has_tools: bool) -> Json:
+        """The members of the request to the model, except its input and its size."""
+        body = self.body
+        options: Json = msgspec.to_builtins(msgspec.convert(body, Sampling, from_attributes=True))
+        if has_tools and self.tool_choice != "auto":
+            options["tool_choice"] = self.tool_choice
+        if has_tools and body.parallel_tool_calls is not None:
+            options["parallel_tool_calls"] = body.parallel_tool_calls
+        if body.reasoning and body.reasoning.effort:
+            options["reasoning_effort"] = body.reasoning.effort
+        if body.top_logprobs or "message.output_text.logprobs" in (body.include or ()):
+            options |= {"logprobs": True, "top_logprobs": body.top_logprobs or 0}
+        shape = dict((body.text and body.text.format) or {})
+        if (kind := shape.pop("type", "text")) != "text":
+            options["response_format"] = {"type": kind} | ({"json_schema": shape} if shape else {})
+        return {**options, "model": self.model}
+
+    def echo(self) -> Json:
+        """The members of a response that repeat its request, with OpenAI's defaults."""
+        body, text = self.body, self.body.text or Text()
+        function = {"description": None, "parameters": None, "strict": False}
+        return {
+            "model": self.model,
+            "instructions": body.instructions,
+            "previous_response_id": body.previous_response_id,
+            **({"conversation": {"id": self.conversation}} if self.conversation else {}),
+            "tools": [
+                {**function, **tool} if tool.get("type") == "function" else tool
+                for tool in body.tools or ()
+            ],
+            "tool_choice": body.tool_choice or "auto",
+            "parallel_tool_calls": body.parallel_tool_calls is not False,
+            "truncation": self.truncation,
+            "text": {
+                "format": text.format or {"type": "text"},
+                "verbosity": text.verbosity or "medium",
+            },
+            "reasoning": msgspec.to_builtins(body.reasoning or Reasoning()),
+            "temperature": 1.0 if body.temperature is None else body.temperature,
+            "top_p": 1.0 if body.top_p is None else body.top_p,
+            "presence_penalty": body.presence_penalty or 0.0,
+            "frequency_penalty": body.frequency_penalty or 0.0,
+            "top_logprobs": body.top_logprobs or 0,
+            "max_output_tokens": body.max_output_tokens,
+            "max_tool_calls": None,
+            "store": self.is_stored,
+            "background": False,
+            "service_tier": "default",
+            "metadata": body.metadata or {},
+            "safety_identifier": body.safety_identifier,
+            "prompt_cache_key": body.prompt_cache_key,
+        }
+
+
+def decode(data: bytes, shape: type[Shape]) -> Shape:
+    """The JSON of a body. Raises `ApiError`."""
+    try:
+        return msgspec.json.decode(data or b"{}", type=shape)
+    except msgspec.ValidationError as error:
+        text, _, path = str(error).partition(" - at `$.")
+        param = path.rstrip("`") or None
+        raise invalid(f"{param or 'The body'} is invalid: {text}.", param) from None
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+        raise invalid(f"The body must be a JSON object in UTF-8: {error}.") from None
+
+
+def parse_request(data: bytes, truncation: Truncation) -> Request:
+    """`truncation` is for a request that names none. Raises `ApiError`."""
+    body = decode(data, Body)
+    if body.background:
+        raise unsupported(
+            "background responses", "Wait for the response, or stream it.", "background"
+        )
+    if body.prompt:
+        raise unsupported("prompt templates", "Send the text as instructions.", "prompt")
+    if body.model is None:
+        raise invalid("model is required. GET /v1/models lists the names.", "model")
+    conversation = (
+        body.conversation.id if isinstance(body.conversation, Named) else body.conversation
+    )
+    if conversation and body.previous_response_id:
+        raise invalid("Give either conversation or previous_response_id.", "conversation")
+    items = parse_items(body.input, "input")
+    if not (items or conversation or body.previous_response_id):
+        raise invalid("input is required: a text, or a list of items.", "input")
+    choice, tools = parse_choice(body.tool_choice or "auto", parse_tools(body.tools or ()))
+    truncation = body.truncation or truncation
+    return Request(body, body.model, items, tools, choice, conversation or None, truncation)

@@ -1,0 +1,78 @@
+"""Turns the tools of a request into functions, the only kind that Chat Completions has."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from context_gateway.protocol.errors import Json, invalid, unsupported
+
+_CUSTOM_PARAMETERS = {
+    "type": "object",
+    "properties": {"input": {"type": "string"}},
+    "required": ["input"],
+}
+"""The store writes the call of a custom tool with this one argument too."""
+
+
+class Tool(NamedTuple):
+    """A tool as the caller knows it, and its `definition` for the model."""
+
+    name: str
+    namespace: str | None
+    is_custom: bool
+    definition: Json
+
+
+Tools = dict[str, Tool]
+"""By the name that the model calls."""
+
+
+def parse_tools(given: Sequence[Json]) -> Tools:
+    """Raises `ApiError` for a tool that the provider would have to run."""
+    tools: Tools = {}
+    for at, tool in enumerate(given):
+        if tool.get("type") == "namespace" and isinstance(tool.get("tools"), list):
+            for member in tool["tools"]:
+                _add(tools, member, str(tool.get("name")), f"tools[{at}]")
+        elif not _is_search_of_codex(tool):
+            _add(tools, tool, None, f"tools[{at}]")
+    return tools
+
+
+def _is_search_of_codex(tool: Json) -> bool:
+    """Codex offers it to every provider."""
+    return tool.get("type") == "web_search" and "external_web_access" in tool
+
+
+def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
+    kind = tool.get("type") if isinstance(tool, dict) else None
+    if kind not in ("function", "custom"):
+        what = f"hosted tools such as {str(kind)[:50]!r}"
+        raise unsupported(what, "Define a function, and run it in your app.", param)
+    if not isinstance(name := tool.get("name"), str) or not name:
+        raise invalid(f"{param} needs a name. It is not nested in `function` here.", param)
+    called = f"{namespace}__{name}" if name in tools and namespace else name
+    function = {"name": called, "description": tool.get("description") or ""}
+    if kind == "custom":
+        grammar = tool["format"].get("definition") if isinstance(tool.get("format"), dict) else None
+        if grammar:
+            function["description"] = f"{function['description']}\n\nIts grammar:\n{grammar}"
+        function["parameters"] = _CUSTOM_PARAMETERS
+    else:
+        function["parameters"] = tool.get("parameters") or {"type": "object", "properties": {}}
+        function |= {"strict": True} if tool.get("strict") else {}
+    definition = {"type": "function", "function": function}
+    tools[called] = Tool(name, namespace, kind == "custom", definition)
+
+
+def parse_choice(choice: str | Json, tools: Tools) -> tuple[str | Json, Tools]:
+    """The `tool_choice` of Chat Completions, and the tools that it allows. Raises `ApiError`."""
+    if isinstance(choice, str):
+        return choice, tools
+    if choice.get("type") == "allowed_tools" and isinstance(choice.get("tools"), list):
+        names = [each.get("name") for each in choice["tools"] if isinstance(each, dict)]
+        allowed = {called: tool for called, tool in tools.items() if tool.name in names}
+        return "required" if choice.get("mode") == "required" else "auto", allowed
+    for called, tool in tools.items():
+        if tool.name == choice.get("name"):
+            return {"type": "function", "function": {"name": called}}, tools
+    raise invalid("tool_choice must name one of the request's tools.", "tool_choice")

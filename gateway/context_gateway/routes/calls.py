@@ -1,0 +1,104 @@
+"""What the handlers share: their services, errors in OpenAI's shape, and pages of items."""
+
+import logging
+from dataclasses import dataclass
+
+import msgspec
+from aiohttp import web
+
+import contextstore
+from context_gateway.chains.chain import Chain
+from context_gateway.chains.tenants import Tenant, Tenants
+from context_gateway.metrics import Metrics
+from context_gateway.protocol.errors import ApiError, Json, Overflow, invalid, not_found
+from context_gateway.protocol.items import as_listed
+from context_gateway.settings import Settings
+from context_gateway.upstream import Upstream
+
+logger = logging.getLogger(__name__)
+
+PAGE_ITEMS, PAGE_ITEMS_MAX = 20, 100
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    settings: Settings
+    tenants: Tenants
+    upstream: Upstream
+    metrics: Metrics
+
+
+SERVICES = web.AppKey("services", Services)
+TENANT = web.RequestKey("tenant", Tenant)
+
+
+def respond(body: Json, status: int = 200) -> web.Response:
+    return web.Response(
+        body=msgspec.json.encode(body), status=status, content_type="application/json"
+    )
+
+
+def as_api_error(error: Exception) -> ApiError:
+    """What the caller gets for any error. A bug is logged."""
+    match error:
+        case ApiError():
+            return error
+        case web.HTTPRequestEntityTooLarge():
+            return ApiError(413, "request_too_large", "The body is too large. Send smaller files.")
+        case web.HTTPException():
+            text = "The gateway serves /v1/responses, /v1/conversations and /v1/models."
+            return ApiError(error.status, "unknown_url", f"{error.reason}. {text}")
+        case contextstore.AccessDenied(status=401):
+            text = "The API key is missing or unknown. Give the SDK a key of Context Store."
+            return ApiError(401, "invalid_api_key", text)
+        case contextstore.InvalidRequest(
+            details={"field": "instructions" | "tools", "token_budget": _}
+        ):
+            return Overflow("Shorten the instructions or the tools.", None)
+        case contextstore.NotFound(code="policy_not_found"):
+            return ApiError(500, error.code, f"The gateway's --policy is wrong. {error.message}")
+        case contextstore.RateLimited():
+            return ApiError(429, "rate_limit_exceeded", error.message, None, "1")
+        case contextstore.Unavailable():
+            logger.warning("The store is unavailable: %s", error.message)
+            text = "The store of conversations is unavailable. Send the request again."
+            return ApiError(503, "store_unavailable", text, None, "1")
+        case contextstore.ContextStoreError():
+            # The SDKs would retry a 409.
+            status = 400 if error.status in (409, 422) else error.status or 502
+            return ApiError(
+                status, error.code or "store_error", error.server_message or error.message
+            )
+    logger.error("A request has failed.", exc_info=error)
+    return ApiError(500, "server_error", "The gateway has failed. Its log has the reason.")
+
+
+async def item_page(request: web.Request, chain: Chain, head_seq: int) -> web.Response:
+    """The page that the query asks for, of the items of the branch that ends at `head_seq`."""
+    limit, order = request.query.get("limit", str(PAGE_ITEMS)), request.query.get("order", "desc")
+    if not (
+        limit.isascii() and limit.isdigit() and len(limit) < 4 and 0 < int(limit) <= PAGE_ITEMS_MAX
+    ):
+        raise invalid(f"limit must be a number from 1 to {PAGE_ITEMS_MAX}.", "limit")
+    if order not in ("asc", "desc"):
+        raise invalid("order must be asc or desc.", "order")
+    low, high = 0, head_seq
+    if after := request.query.get("after"):
+        # An item that was deleted while the client turned pages still has its place.
+        if (cursor := await chain.message(after, media="reference")) is None:
+            raise not_found("item", after, "after")
+        low, high = (cursor["seq"], high) if order == "asc" else (low, min(high, cursor["seq"] - 1))
+    found = await chain.items(low, high, head_seq, int(limit), is_descending=order == "desc")
+    return respond(item_list([item for _, item in found.items], has_more=found.has_more))
+
+
+def item_list(items: list[Json], *, has_more: bool = False) -> Json:
+    first, last = (items[0].get("id"), items[-1].get("id")) if items else (None, None)
+    data = [as_listed(item) for item in items]
+    return {
+        "object": "list",
+        "data": data,
+        "first_id": first,
+        "last_id": last,
+        "has_more": has_more,
+    }

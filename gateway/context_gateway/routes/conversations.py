@@ -1,0 +1,105 @@
+"""The routes under `/v1/conversations`. A conversation's metadata is that of its context."""
+
+from datetime import datetime
+from typing import Annotated, Any
+
+import msgspec
+from aiohttp import web
+
+from context_gateway.chains import writes
+from context_gateway.chains.chain import Chain
+from context_gateway.chains.places import describe_conversation, find_conversation, resolved
+from context_gateway.protocol.errors import Json, invalid, not_found
+from context_gateway.protocol.ids import new_chain
+from context_gateway.protocol.items import as_listed, parse_items
+from context_gateway.protocol.requests import Metadata, decode
+from context_gateway.routes.calls import SERVICES, TENANT, item_list, item_page, respond
+from contextstore import ContextStoreError
+
+routes = web.RouteTableDef()
+
+
+class Body(msgspec.Struct):
+    items: Annotated[list[Any], msgspec.Meta(max_length=writes.BATCH_ITEMS)] | None = None
+    metadata: Metadata | None = None
+
+
+@routes.post("/v1/conversations")
+async def create(request: web.Request) -> web.Response:
+    body, chain = decode(await request.read(), Body), Chain(request[TENANT], new_chain())
+    items, policy = await _items(request, body), request.app[SERVICES].settings.policy_member()
+    await writes.configure(chain, {"metadata": body.metadata or {}, **policy})
+    try:
+        if items:
+            await writes.add_items(chain, items)
+    except ContextStoreError:
+        await chain.context.delete(purge=True)
+        raise
+    return _described(chain, await chain.get())
+
+
+@routes.get("/v1/conversations/{id}")
+async def retrieve(request: web.Request) -> web.Response:
+    return _described(*await describe_conversation(request[TENANT], request.match_info["id"]))
+
+
+@routes.post("/v1/conversations/{id}")
+async def update(request: web.Request) -> web.Response:
+    body, chain = decode(await request.read(), Body), await _find(request)
+    await writes.configure(chain, {"metadata": body.metadata or {}})
+    return _described(chain, await chain.get())
+
+
+@routes.delete("/v1/conversations/{id}")
+async def delete(request: web.Request) -> web.Response:
+    chain = await _find(request)
+    await chain.context.delete(purge=True)
+    return respond({"id": chain.id, "object": "conversation.deleted", "deleted": True})
+
+
+@routes.post("/v1/conversations/{id}/items")
+async def add_items(request: web.Request) -> web.Response:
+    if not (items := await _items(request, decode(await request.read(), Body))):
+        raise invalid("items must have at least one item.", "items")
+    return respond(item_list(await writes.add_items(await _find(request), items)))
+
+
+@routes.get("/v1/conversations/{id}/items")
+async def list_items(request: web.Request) -> web.Response:
+    chain = await _find(request)
+    newest = await chain.newest()
+    return await item_page(request, chain, newest["seq"] if newest else 0)
+
+
+@routes.get("/v1/conversations/{id}/items/{item}")
+async def retrieve_item(request: web.Request) -> web.Response:
+    _, item = await _find_item(request, await _find(request))
+    return respond(as_listed(item))
+
+
+@routes.delete("/v1/conversations/{id}/items/{item}")
+async def delete_item(request: web.Request) -> web.Response:
+    chain = await _find(request)
+    seq, _ = await _find_item(request, chain)
+    await chain.context.erase_message(seq)
+    return _described(chain, await chain.get())
+
+
+async def _items(request: web.Request, body: Body) -> list[Json]:
+    return await resolved(request[TENANT], parse_items(body.items, "items"))
+
+
+async def _find(request: web.Request) -> Chain:
+    return await find_conversation(request[TENANT], request.match_info["id"])
+
+
+async def _find_item(request: web.Request, chain: Chain) -> tuple[int, Json]:
+    if (found := await chain.item(request.match_info["item"])) is None:
+        raise not_found("item", request.match_info["item"])
+    return found
+
+
+def _described(chain: Chain, info: Json) -> web.Response:
+    created = int(datetime.fromisoformat(info["created_at"]).timestamp())
+    fields = {"created_at": created, "metadata": info["metadata"]}
+    return respond({"id": chain.id, "object": "conversation", **fields})

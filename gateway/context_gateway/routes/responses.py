@@ -1,0 +1,151 @@
+"""The routes under `/v1/responses`."""
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from itertools import count
+
+import msgspec
+from aiohttp import web
+
+from context_gateway.chains import writes
+from context_gateway.chains.chain import Chain, Stored
+from context_gateway.chains.deletions import delete_response
+from context_gateway.chains.places import find_place, find_response, writable_chain
+from context_gateway.protocol.chunks import Usage
+from context_gateway.protocol.errors import Json, not_found, unsupported
+from context_gateway.protocol.ids import Group, random_text
+from context_gateway.protocol.items import COMPACTION, as_listed
+from context_gateway.protocol.requests import Request, parse_request
+from context_gateway.routes.calls import SERVICES, TENANT, as_api_error, item_page, respond
+from context_gateway.turns import Turn
+
+routes = web.RouteTableDef()
+
+STREAM_HEADERS = {
+    "Content-Type": "text/event-stream",
+    "Cache-Control": "no-store",
+    "X-Accel-Buffering": "no",  # nginx would hold the events back.
+}
+
+
+@routes.post("/v1/responses")
+async def create(request: web.Request) -> web.StreamResponse:
+    asked = await _parse(request)
+    turn = _turn(request, asked)
+    async with aclosing(turn.events()) as batches:
+        if asked.body.stream:
+            return await _stream(request, turn, batches)
+        async for _ in batches:
+            pass
+    return respond(turn.response)
+
+
+async def _stream(
+    request: web.Request, turn: Turn, batches: AsyncIterator[list[Json]]
+) -> web.StreamResponse:
+    first, stream, numbers = (
+        await anext(batches),
+        web.StreamResponse(headers=STREAM_HEADERS),
+        count(),
+    )
+
+    async def send(events: list[Json]) -> None:
+        data = [msgspec.json.encode({**each, "sequence_number": next(numbers)}) for each in events]
+        frames = zip([each["type"].encode() for each in events], data, strict=True)
+        await stream.write(b"".join([b"event: %b\ndata: %b\n\n" % frame for frame in frames]))
+
+    with suppress(ConnectionError):  # The caller has gone.
+        await stream.prepare(request)
+        await send(first)
+        try:
+            async for events in batches:
+                await send(events)
+        except ConnectionError:
+            raise
+        except Exception as cause:
+            # Some clients take a stream for a success unless it has both events.
+            error = as_api_error(cause).body()
+            failure = {"code": "server_error", "message": error["message"]}
+            failed = {**turn.response, "status": "failed", "error": failure}
+            event = {**error, "type": "error", "error": error}
+            await send([event, {"type": "response.failed", "response": failed}])
+        await stream.write_eof(b"data: [DONE]\n\n")
+    return stream
+
+
+@routes.get("/v1/responses")
+async def connect(request: web.Request) -> web.Response:
+    raise unsupported("WebSocket", "Send POST /v1/responses, with stream for events.", None)
+
+
+@routes.post("/v1/responses/input_tokens")
+async def input_tokens(request: web.Request) -> web.Response:
+    tokens = await _turn(request, await _parse(request)).count_tokens()
+    return respond({"object": "response.input_tokens", "input_tokens": tokens})
+
+
+@routes.post("/v1/responses/compact")
+async def compact(request: web.Request) -> web.Response:
+    """Stores the input, and returns one item that stands for it. Each window fits anyway."""
+    asked, tenant = await _parse(request), request[TENANT]
+    if asked.conversation:
+        raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
+    place = await find_place(tenant, asked)
+    chain, is_new = await writable_chain(tenant, place)
+    if is_new:
+        await writes.configure(chain, request.app[SERVICES].settings.policy_member())
+    group = Group(chain.id, place.digest, random_text())
+    response = {
+        "id": group.response_id,
+        "object": "response.compaction",
+        "created_at": int(time.time()),
+    }
+    await writes.add_record(chain, place.parent_seq, place.items, response)
+    item = {
+        "type": COMPACTION,
+        "id": group.item_id(COMPACTION, 0),
+        "encrypted_content": response["id"],
+    }
+    return respond({**response, "output": [item], "usage": Usage().as_response()})
+
+
+@routes.get("/v1/responses/{id}")
+async def retrieve(request: web.Request) -> web.Response:
+    if request.query.get("stream") == "true":
+        raise unsupported("resuming a stream", "Get the response without stream.", "stream")
+    chain, stored = await _find(request)
+    output = [as_listed(item) for item in await chain.output(stored)]
+    return respond({**stored.record.response, "output": output})
+
+
+@routes.delete("/v1/responses/{id}")
+async def delete(request: web.Request) -> web.Response:
+    await delete_response(*await _find(request))
+    return respond({"id": request.match_info["id"], "object": "response.deleted", "deleted": True})
+
+
+@routes.get("/v1/responses/{id}/input_items")
+async def input_items(request: web.Request) -> web.Response:
+    chain, stored = await _find(request)
+    return await item_page(request, chain, stored.record.input_seq)
+
+
+@routes.post("/v1/responses/{id}/cancel")
+async def cancel(request: web.Request) -> web.Response:
+    raise unsupported("background responses", "Close the connection to cancel a response.", None)
+
+
+async def _parse(request: web.Request) -> Request:
+    return parse_request(await request.read(), request.app[SERVICES].settings.truncation)
+
+
+def _turn(request: web.Request, asked: Request) -> Turn:
+    services = request.app[SERVICES]
+    return Turn(request[TENANT], asked, services.upstream, services.settings, services.metrics)
+
+
+async def _find(request: web.Request) -> tuple[Chain, Stored]:
+    if (found := await find_response(request[TENANT], request.match_info["id"])) is None:
+        raise not_found("response", request.match_info["id"])
+    return found

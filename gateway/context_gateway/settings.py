@@ -1,0 +1,29 @@
+"""What the operator of a gateway decides."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from context_gateway.protocol.errors import Json
+from context_gateway.protocol.requests import Truncation
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """`process.gateway` explains each as an option."""
+
+    upstream: str
+    upstream_api_key: str = field(repr=False)
+    upstream_key_file: Path | None
+    upstream_timeout_s: float
+    url: str
+    host: str
+    port: int
+    context_tokens: int | None
+    model_family: str | None
+    policy: str | None
+    truncation: Truncation
+    allow_open: bool
+
+    def policy_member(self) -> Json:
+        """For the body that creates a context."""
+        return {"policy": {"ref": self.policy}} if self.policy else {}

@@ -1,0 +1,198 @@
+"""Calls the model's server, and learns how many tokens its models take."""
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from typing import Any
+
+import aiohttp
+import msgspec
+
+from context_gateway.metrics import Metrics
+from context_gateway.protocol.chunks import Chunk, as_overflow, error_text, listed_limit
+from context_gateway.protocol.errors import ApiError, Json, Overflow, upstream_failed
+from context_gateway.settings import Settings
+
+logger = logging.getLogger(__name__)
+
+CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
+REFUSED_LIMIT_S, REFUSED_LIMITS_MAX = 3600.0, 1000
+"""A limit from a refusal holds that long: the server may get a larger one."""
+ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
+
+_decode_chunk = msgspec.json.Decoder(Chunk).decode
+
+
+class _Models(msgspec.Struct):
+    data: list[Json] | None = None
+
+
+class Upstream:
+    """A server of Chat Completions. Its errors become `ApiError`, and never show its key."""
+
+    def __init__(self, settings: Settings, metrics: Metrics) -> None:
+        self.problem: str | None = None
+        """Why the last check has failed."""
+        self._url = settings.upstream
+        self._key_file = settings.upstream_key_file
+        self._api_key = settings.upstream_api_key
+        self._metrics = metrics
+        self._models: list[Json] = []
+        self._refused_limits: dict[str, tuple[int, float]] = {}
+        self._http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0),
+            cookie_jar=aiohttp.DummyCookieJar(),  # One caller's cookie would reach all others.
+            timeout=aiohttp.ClientTimeout(
+                connect=CONNECT_TIMEOUT_S, sock_read=settings.upstream_timeout_s
+            ),
+        )
+
+    async def close(self) -> None:
+        await self._http.close()
+
+    async def keep_checking(self) -> None:
+        """Read the list of models now and then. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """Renew `problem`, and the limits."""
+        before = self.problem
+        with suppress(ApiError):
+            await self.models()
+        if self.problem != before:
+            logger.warning(self.problem or "The model's server answers again.")
+
+    async def models(self) -> list[Json]:
+        """The server's models. A server without that route has none."""
+        timeout = aiohttp.ClientTimeout(total=CHECK_TIMEOUT_S)
+        self._read_key()
+        try:
+            with self._translated():
+                async with self._send("GET", "models", timeout=timeout) as response:
+                    if response.status not in (200, 404, 405):
+                        raise await self._refusal(response)
+                    body = await response.read() if response.ok else b"{}"
+                self._models = msgspec.json.decode(body, type=_Models).data or []
+        except ApiError as error:
+            self.problem = error.message
+            self._metrics.upstream_up.set(0)
+            raise
+        self.problem = None
+        self._metrics.upstream_up.set(1)
+        return self._models
+
+    async def limit(self, model: str) -> int | None:
+        """The tokens that a model takes with its answer, if the server has named them."""
+        if self.problem:  # The server may have started since.
+            await self.check()
+        refused, until_s = self._refused_limits.get(model, (0, 0.0))
+        return refused if time.monotonic() < until_s else listed_limit(self._models, model)
+
+    async def complete(self, request: Json) -> AsyncGenerator[list[Chunk], None]:
+        """The chunks of an answer, as many at once as have arrived. Closing the generator cancels
+        the call. Raises `Overflow` and other `ApiError`."""
+        streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
+        body = aiohttp.BytesPayload(msgspec.json.encode(streamed), content_type="application/json")
+        outcome = "cancelled"
+        try:
+            with self._translated():
+                async with self._send("POST", "chat/completions", data=body) as response:
+                    if response.status != 200:
+                        raise await self._refusal(response)
+                    has_ended = False
+                    async for chunks in self._chunks(response):
+                        has_ended |= any(
+                            one.finish_reason for c in chunks for one in c.choices or ()
+                        )
+                        yield chunks
+                    outcome = "ok" if has_ended else "failed"
+        except Overflow as overflow:
+            outcome = "overflow"
+            self._learn(request["model"], overflow.limit)
+            raise
+        except ApiError as error:
+            outcome = "failed" if error.status >= 500 else "refused"
+            raise
+        finally:
+            self._metrics.calls.labels(outcome).inc()
+
+    def _send(
+        self, method: str, path: str, **options: Any
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        headers = {"Authorization": f"Bearer {self._api_key}"} if self._api_key else None
+        url = f"{self._url}/{path}"
+        return self._http.request(method, url, headers=headers, allow_redirects=False, **options)
+
+    def _read_key(self) -> None:
+        if self._key_file is not None:
+            with suppress(OSError, UnicodeDecodeError):  # The server's refusal reports it.
+                self._api_key = "".join(self._key_file.read_text("ascii").split())
+
+    def _learn(self, model: str, limit: int | None) -> None:
+        if limit is None or limit == listed_limit(self._models, model):
+            self._refused_limits.pop(model, None)
+        elif model in self._refused_limits or len(self._refused_limits) < REFUSED_LIMITS_MAX:
+            self._refused_limits[model] = limit, time.monotonic() + REFUSED_LIMIT_S
+
+    async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Chunk]]:
+        if response.content_type != "text/event-stream":
+            raise upstream_failed("The model's server sent no stream. Check the URL of --upstream.")
+        rest = bytearray()
+        async for data in response.content.iter_any():
+            if response.content.total_bytes > ANSWER_BYTES_MAX:
+                raise upstream_failed("The model's answer does not end. Set max_output_tokens.")
+            rest += data
+            if b"\n" not in data:
+                continue
+            *lines, rest = rest.split(b"\n")
+            texts = [bytes(line[5:].strip()) for line in lines if line.startswith(b"data:")]
+            chunks = [_decode_chunk(text) for text in texts if text not in (b"", b"[DONE]")]
+            for chunk in chunks:
+                if chunk.error:
+                    raise self._error(502, {"error": chunk.error})
+            if chunks:
+                yield chunks
+
+    async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:
+        body: Any = await response.text(errors="replace")
+        with suppress(msgspec.DecodeError):
+            body = msgspec.json.decode(body)
+        return self._error(response.status, body, response.headers.get("Retry-After", ""))
+
+    def _error(self, status: int, body: Any, retry_after: str = "") -> ApiError:
+        if status in (401, 403):  # The body may quote a part of the key.
+            text = "The model's server refuses the gateway's key. Give the gateway the right one."
+            return upstream_failed(text)
+        if status != 429 and (overflow := as_overflow(body)):
+            return overflow
+        text = error_text(body)
+        text = text.replace(self._api_key, "[key]") if self._api_key else text
+        message = f"The model's server answered with status {status}: {text[:ERROR_CHARS_MAX]}"
+        if status == 404:
+            message += " Check the name of the model, and the URL of --upstream."
+        if status in (400, 404, 413, 422, 429):
+            code = {404: "model_not_found", 429: "rate_limit_exceeded"}.get(status)
+            return ApiError(status, code or "upstream_refused", message, None, retry_after)
+        return ApiError(503 if status == 503 else 502, "upstream_error", message, None, retry_after)
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
+        """The texts of these errors are left out, as they may have the server's address."""
+        try:
+            yield
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            text = "The model's server is unreachable. Start it, or check the URL of --upstream."
+            raise upstream_failed(text) from error
+        except TimeoutError as error:
+            text = "The model's server has stalled. Retry, or raise --upstream-timeout-s."
+            raise ApiError(504, "upstream_timeout", text) from error
+        except aiohttp.ClientError as error:
+            text = "The connection to the model's server was lost. Send the request again."
+            raise upstream_failed(text) from error
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            text = f"The model's server does not speak Chat Completions: {error}."
+            raise upstream_failed(text) from error

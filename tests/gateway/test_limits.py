@@ -1,0 +1,112 @@
+"""The gateway learns what the model takes, and fits each window to it."""
+
+from typing import Any
+
+import pytest
+
+from context_gateway.protocol.chunks import as_overflow, listed_limit
+from support.gateway.gateways import WEATHER, Gateway, error_of, running_gateway
+from support.gateway.model_server import Model, running_model
+from support.nodes.contextstore_process import RunningNode
+
+
+def question(number: int) -> str:
+    return f"Question {number}: " + "tell me more about the weekend " * 12
+
+
+def chat(gateway: Gateway, turns: int, **body: Any) -> list[dict[str, Any]]:
+    responses = [gateway.ask(question(0), **body)]
+    for number in range(1, turns):
+        responses.append(gateway.ask(question(number), responses[-1], **body))
+    return responses
+
+
+def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gateway, model: Model):
+    usages = [each["usage"] for each in chat(gateway, 80, instructions="Be brief.")]
+    assert (len(model.requests), model.refusals) == (80, 0)
+    assert model.said()[0] == ("system", "Be brief.") and "Question 0:" not in str(model.said())
+    # The store counts far less than this model, and is corrected by the usage.
+    assert 2_000 < max(usage["input_tokens"] for usage in usages) < 3_300
+    cached = sum(usage["input_tokens_details"]["cached_tokens"] for usage in usages)
+    assert cached / sum(usage["input_tokens"] for usage in usages) > 0.75
+
+
+def test_a_limit_is_learned_from_one_refusal(node: RunningNode, keys: dict[str, str]):
+    with running_model(2_000, lists_limit=False) as model:
+        with running_gateway(node.url, model.url, key=keys["acme"]) as gateway:
+            last = chat(gateway, 40)[-1]
+            assert (len(model.requests), model.refusals) == (41, 1)
+        with running_gateway(node.url, model.url, key=keys["acme"]) as gateway:
+            for number in range(20):
+                last = gateway.ask(question(number), last)
+        assert model.refusals == 1, "the context has kept the budget"
+
+
+def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
+    last = chat(gateway, 30)[-1]
+    assert "Question 0:" not in str(model.said())
+    outgrown = gateway.post("More", previous_response_id=last["id"], truncation="disabled")
+    long = gateway.post(question(0) * 40, truncation="disabled")
+    for refused in (outgrown, long):
+        assert error_of(refused) == (400, "context_length_exceeded")
+        assert "4000 tokens" in refused.text
+    assert model.refusals == 1
+    assert gateway.ask("More", last)["status"] == "completed"
+    assert gateway.ask(question(0) * 40)["status"] == "completed"
+
+
+def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(
+    node: RunningNode, keys: dict[str, str]
+):
+    options = "--context-tokens", "1000", "--truncation", "disabled"
+    with (
+        running_model(lists_limit=False) as model,
+        running_gateway(node.url, model.url, *options, key=keys["acme"]) as gateway,
+    ):
+        responses = chat(gateway, 20, truncation="auto")
+        refused = gateway.post(question(0) * 20)
+    assert max(each["usage"]["input_tokens"] for each in responses) < 1_000
+    assert error_of(refused) == (400, "context_length_exceeded")
+
+
+def test_tools_take_no_room_from_a_model_that_gets_none(gateway: Gateway, model: Model):
+    tools = [{**WEATHER, "description": "word " * 2_900}]
+    chat(gateway, 3, model="phi-4", tools=tools)
+    assert len(model.said()) == 5 and "tools" not in model.requests[-1]
+
+
+def test_the_answer_has_room(gateway: Gateway, model: Model):
+    last = chat(gateway, 30, max_output_tokens=100_000)[-1]
+    assert last["usage"]["input_tokens"] + model.requests[-1]["max_tokens"] <= 4_100
+    assert model.requests[-1]["max_tokens"] >= 2_000
+    too_large = gateway.post("Hi", instructions="word " * 5_000)
+    assert error_of(too_large) == (400, "context_length_exceeded")
+
+
+@pytest.mark.parametrize(
+    ("message", "sizes"),
+    [
+        (
+            "This model's maximum context length is 4096 tokens. However, you requested 5100"
+            " tokens (5000 in the messages, 100 in the completion).",
+            (4096, 5000),
+        ),
+        (
+            "This model's maximum context length is 4096 tokens. However, your request has 5000"
+            " input tokens.",
+            (4096, 5000),
+        ),
+        ("request (5000 tokens) exceeds the available context size (4096 tokens)", (4096, 5000)),
+        ("prompt is too long: 5000 tokens > 4096 maximum", (4096, 5000)),
+        ("litellm.ContextWindowExceededError: too long", (None, None)),
+    ],
+)
+def test_a_refusal_gives_its_sizes(message: str, sizes: tuple[int | None, int | None]):
+    overflow = as_overflow({"error": {"message": message}})
+    assert overflow is not None and (overflow.limit, overflow.prompt_tokens) == sizes
+
+
+def test_a_list_of_models_gives_the_limit_of_one():
+    models = [{"id": "a", "max_model_len": 10}, {"id": "b", "context_length": 20}, {"id": "c"}]
+    assert [listed_limit(models, name) for name in "abcd"] == [10, 20, None, None]
+    assert as_overflow({"error": {"message": "temperature must be below 2"}}) is None
