@@ -244,6 +244,41 @@ spec:
                       properties:
                         name: {type: string, minLength: 1, maxLength: 253}
                         key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
+                gateway:
+                  description: >-
+                    Serves OpenAI's Responses API at Service NAME-gateway, in front of a server of
+                    Chat Completions. Callers use their API keys of this cluster. A change restarts no node.
+                  type: object
+                  required: [upstream]
+                  properties:
+                    upstream:
+                      description: Base URL of the model's server, such as http://vllm:8000/v1.
+                      type: string
+                      pattern: '^https?://[^\s/@?#]+(/[^\s?#]*)?$'
+                      maxLength: 2048
+                    secretRef:
+                      description: Secret with the key for the model's server. A changed key needs no restart.
+                      type: object
+                      required: [name]
+                      properties:
+                        name: {type: string, minLength: 1, maxLength: 253}
+                        key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
+                    replicas: {type: integer, default: 2, minimum: 0, maximum: 1000, description: Number of pods.}
+                    contextTokens: {type: integer, minimum: 64, maximum: 10000000, description: "Tokens that the model takes, with its answer. Needed for a server that cuts a longer input in silence, such as Ollama."}
+                    modelFamily: {type: string, minLength: 1, maxLength: 200, description: "The real name of the model, if requests use an alias."}
+                    policyRef:
+                      description: The ContextPolicy of new chats. Without it they get the cluster's default.
+                      type: object
+                      required: [name]
+                      properties:
+                        name: {type: string, minLength: 1, maxLength: 253}
+                    truncation: {type: string, default: auto, enum: [auto, disabled], description: "For requests that name none: fit the input, or fail if it is too long."}
+                    resources:
+                      description: Requests and limits of each pod.
+                      type: object
+                      properties:
+                        requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}
+                        limits: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Maximum resources.}
                 backup:
                   description: Backups, on a schedule and for each ContextBackup. A change restarts no node.
                   type: object
@@ -891,12 +926,13 @@ spec:
                   type: object
                   properties:
                     client: {type: string, description: URL for clients.}
+                    gateway: {type: string, description: "Base URL for OpenAI's SDKs, if there is a gateway."}
                     apiKeySecret: {type: string, description: Secret with a key for clients.}
                     caConfigMap: {type: string, description: "ConfigMap with the authority that clients should trust, if TLS is on."}
                 conditions:
                   description: >-
                     Ready, Available, Progressing, Degraded, Stalled, SurvivesMachineLoss, Rebalancing, ScaleAllowed,
-                    ArchiveHealthy, FilesHealthy, EmbeddingsHealthy, SummariesHealthy,
+                    ArchiveHealthy, FilesHealthy, EmbeddingsHealthy, SummariesHealthy, GatewayHealthy,
                     BackupHealthy, StorageResized, UpgradeFinalized and Paused. All are present from the first reconcile on.
                   type: array
                   x-kubernetes-list-type: map

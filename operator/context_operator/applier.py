@@ -20,6 +20,7 @@ from context_operator.resources import (
     access,
     backup_jobs,
     dashboard,
+    gateway,
     monitors,
     names,
     services,
@@ -106,6 +107,7 @@ class Applier:
             (spec.monitoring.prometheus_rule and not spec.hibernate, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
+        wished += self._of_gateway(cluster, observed, working_image(observed, image))
         wished += backup_jobs.cron_jobs(
             cluster,
             working_image(observed, image),
@@ -118,6 +120,22 @@ class Applier:
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))
             )
         return await self._each(wished)
+
+    def _of_gateway(
+        self, cluster: Cluster, observed: Observed, image: str
+    ) -> list[tuple[bool, Object]]:
+        spec, is_on = cluster.spec, cluster.spec.gateway is not None
+        is_tls = offers_tls(cluster, observed)
+        policy = access.gateway_network_policy(cluster, self._operator_namespace)
+        return [
+            (is_on and spec.network_policy.enabled, policy),
+            (is_on, gateway.service(cluster)),
+            (
+                is_on,
+                gateway.deployment(cluster, image, is_tls=is_tls, assigns_user=self._assigns_user),
+            ),
+            (is_on and spec.monitoring.pod_monitor, monitors.gateway_monitor(cluster)),
+        ]
 
     async def _each(self, wished: list[tuple[bool, Object]]) -> list[str]:
         rejections = []

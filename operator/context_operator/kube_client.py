@@ -36,6 +36,7 @@ KINDS: Mapping[str, str] = {
     "Event": "/api/v1|events",
     "Lease": "/apis/coordination.k8s.io/v1|leases",
     "StatefulSet": "/apis/apps/v1|statefulsets",
+    "Deployment": "/apis/apps/v1|deployments",
     "Job": "/apis/batch/v1|jobs",
     "CronJob": "/apis/batch/v1|cronjobs",
     "PodDisruptionBudget": "/apis/policy/v1|poddisruptionbudgets",

@@ -18,6 +18,7 @@ from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
+from context_operator.gateway_probe import upstream_problems
 from context_operator.inheritance import Inheritance
 from context_operator.investigator import Investigator
 from context_operator.kube_client import KubeClient, KubeError
@@ -209,6 +210,8 @@ class ClusterReconciler:
             if kept is not None and not observed.is_hibernating:
                 outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
+            problems = await upstream_problems(self._kube, cluster)
+            outcome = replace(outcome, upstream_problems=problems)
         except KubeError as problem:
             errors.append(self._refused(problem))
         lack = find_shortfall(observed)

@@ -30,6 +30,7 @@ WELL: Values = {
     "shards_leaderless": 0,
     "shards_under_replicated": 0,
     **{f'service_healthy service="{service}"': 1 for service in OutsideService},
+    "gateway_upstream_up": 1,
     "archive_late": 0,
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
@@ -69,6 +70,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "ShardsLeaderless": ({"shards_leaderless": 32, **UNREACHABLE}, (NodeCondition.UNREACHABLE,)),
     "ShardsUnderReplicated": ({"shards_under_replicated": 3}, ()),
     "NodeNotReady": ({"ready": 0}, ()),
+    "GatewayNotHealthy": ({"gateway_upstream_up": 0}, ()),
     **{
         f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())
         for service in OutsideService

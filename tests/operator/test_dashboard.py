@@ -33,6 +33,7 @@ def known_metrics() -> set[str]:
     files = (
         "docs/operating/operations.md",
         "docs/operating/archive.md",
+        "docs/using/gateway.md",
         "operator/context_operator/manager.py",
     )
     text = "".join((ROOT / file).read_text() for file in files)

@@ -56,7 +56,7 @@ def test_a_cluster_can_be_created_and_changed_and_always_has_all_conditions(run:
             "Ready", "Available", "Progressing", "Degraded", "Rebalancing", "ScaleAllowed",
             "ArchiveHealthy", "BackupHealthy", "StorageResized", "Paused", "Stalled",
             "UpgradeFinalized", "SurvivesMachineLoss", "FilesHealthy", "EmbeddingsHealthy",
-            "SummariesHealthy",
+            "SummariesHealthy", "GatewayHealthy",
         }  # fmt: skip
         assert operator.status["operation"]["type"] == "Bootstrap"
         await whole_life(operator)

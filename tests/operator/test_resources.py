@@ -423,6 +423,7 @@ def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> 
         "FilesHealthy",
         "EmbeddingsHealthy",
         "SummariesHealthy",
+        "GatewayHealthy",
         "BackupHealthy",
         "Stalled",
         "StorageResized",

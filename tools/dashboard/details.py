@@ -3,7 +3,7 @@
 from grafana_foundation_sdk.builders.timeseries import Panel
 
 from context_operator.resources.alerts import API, STORAGE_SHARE_MAX
-from context_operator.resources.dashboard import CHOSEN
+from context_operator.resources.dashboard import CHOSEN, GATEWAYS
 from dashboard.panels import OVER_TIME, Line, graph, latency, rate, series, total
 
 
@@ -19,6 +19,7 @@ def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
         ("Outside services", _services()),
         ("Archive", _archive()),
         ("Summaries and webhooks", _compactors()),
+        ("Gateway", _gateway()),
         *([("Operator", _operator())] if has_operator else []),
     ]
 
@@ -205,6 +206,39 @@ def _services() -> list[Panel]:
             "By service and cause.",
             "ops",
             Line(rate("service_failures_total", "service, cause"), "{{service}} {{cause}}", "none"),
+        ),
+    ]
+
+
+def _gateway() -> list[Panel]:
+    def by(label: str, metric: str) -> str:
+        return f"sum by ({label}) (rate(contextstore_gateway_{metric}{{{GATEWAYS}}}{OVER_TIME}))"
+
+    off, slow = "no gateway", f"histogram_quantile(0.99, {by('le', 'window_seconds_bucket')}) >= 0"
+    return [
+        graph(
+            "Gateway responses",
+            "By HTTP status.",
+            "reqps",
+            Line(by("status", "requests_total"), "{{status}}", off),
+        ),
+        graph(
+            "Calls of the model",
+            "After an overflow, the window is fitted and the model is asked again.",
+            "ops",
+            Line(by("outcome", "upstream_calls_total"), "{{outcome}}", off),
+        ),
+        graph(
+            "Tokens of the model",
+            "Per second. The cached ones are a part of the input.",
+            "none",
+            Line(by("kind", "tokens_total"), "{{kind}}", off),
+        ),
+        graph(
+            "Time before the model is asked, p99",
+            "To store the input and to get its window.",
+            "s",
+            Line(slow, "p99", "no requests"),
         ),
     ]
 

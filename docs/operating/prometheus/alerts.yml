@@ -256,6 +256,14 @@ groups:
     annotations:
       summary: 'Summaries or webhooks keep failing: windows lose their oldest turns instead.'
       runbook_url: http://127.0.0.1:4000/runbook#summaries-or-webhooks-fail
+  - alert: ContextStoreGatewayNotHealthy
+    expr: min by (namespace, job) (contextstore_gateway_upstream_up{job!=""}) == 0 or sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{job!="",outcome="failed"}[5m])) / sum by (namespace, job) (rate(contextstore_gateway_upstream_calls_total{job!=""}[5m])) > 0.05
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: The gateway's calls of the model fail.
+      runbook_url: http://127.0.0.1:4000/runbook#the-gateway-does-not-reach-the-model
   - alert: ContextStoreArchiveLate
     expr: max by (namespace, job) (contextstore_archive_late) == 1
     for: 1m

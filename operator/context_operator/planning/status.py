@@ -59,6 +59,10 @@ def build_status(
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 *service_health.conditions(cluster, observed),
+                (
+                    service_health.GATEWAY,
+                    *service_health.gateway_condition(cluster, outcome.upstream_problems),
+                ),
                 ("BackupHealthy", *_backup_healthy(outcome)),
                 ("StorageResized", *_storage_resized(outcome)),
                 (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),
@@ -94,8 +98,12 @@ def _endpoints(cluster: Cluster, is_tls: bool) -> Object:
     meta, auth = cluster.metadata, cluster.spec.auth
     given = auth.api_keys_secret_ref.name if auth.api_keys_secret_ref is not None else ""
     secret = names.api_key(meta.name) if auth.generate_key else given
+    gateway = f"{names.gateway(meta.name)}.{meta.namespace}.svc"
     return {
         "client": names.client_url(cluster, is_tls=is_tls),
+        **(
+            {"gateway": f"http://{gateway}:{names.GATEWAY_PORT}/v1"} if cluster.spec.gateway else {}
+        ),
         **({"apiKeySecret": secret} if secret else {}),
         **({"caConfigMap": names.authority(meta.name)} if is_tls else {}),
     }

@@ -204,6 +204,8 @@ class ReconcileOutcome:
     default_image: str = ""
     """The image for a spec that names none; empty if none was needed yet."""
     backups: BackupSummary | None = None
+    upstream_problems: tuple[str, ...] = ()
+    """For each pod of the gateway that has answered: why it does not reach the model, or empty."""
     restore: Object | None = None
     """`status.restore`, empty without a restore. None, as for `backups`, if it was not read."""
     moves_left: int | None = None

@@ -32,19 +32,12 @@ def network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
     """
     name, spec = cluster.metadata.name, cluster.spec.network_policy
     own = {"podSelector": {"matchLabels": names.selector(name)}}
-    client_rule: Object = {"ports": [{"port": "http", "protocol": "TCP"}]}
-    if spec.clients:
-        client_rule["from"] = [*spec.clients, own]
-        if cluster.spec.backup or cluster.spec.bootstrap.from_backup:
-            client_rule["from"].append({"podSelector": {"matchLabels": names.job_selector(name)}})
-        if operator_namespace is not None:
-            home = {"kubernetes.io/metadata.name": operator_namespace}
-            # One peer with both selectors: two peers would admit all pods of the namespace.
-            operator = {
-                "namespaceSelector": {"matchLabels": home},
-                "podSelector": {"matchLabels": {"app.kubernetes.io/name": names.MANAGER}},
-            }
-            client_rule["from"].append(operator)
+    others = [own]
+    if cluster.spec.backup or cluster.spec.bootstrap.from_backup:
+        others.append({"podSelector": {"matchLabels": names.job_selector(name)}})
+    if cluster.spec.gateway:
+        others.append({"podSelector": {"matchLabels": names.gateway_selector(name)}})
+    client_rule = _client_rule(cluster, others, operator_namespace)
     egress = _egress(cluster, names.CLIENT_PORT, names.PEER_PORT)
     return {
         "apiVersion": "networking.k8s.io/v1",
@@ -77,6 +70,37 @@ def job_network_policy(cluster: Cluster) -> Object:
             "egress": _egress(cluster, names.CLIENT_PORT),
         },
     }
+
+
+def gateway_network_policy(cluster: Cluster, operator_namespace: str | None) -> Object:
+    """NetworkPolicy NAME-gateway: it admits the clients of the nodes, and has their egress."""
+    is_limited = cluster.spec.network_policy.egress is not None
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": names.gateway_metadata(cluster),
+        "spec": {
+            "podSelector": {"matchLabels": names.gateway_selector(cluster.metadata.name)},
+            "policyTypes": ["Ingress", "Egress"] if is_limited else ["Ingress"],
+            **({"egress": _egress(cluster, names.CLIENT_PORT)} if is_limited else {}),
+            "ingress": [_client_rule(cluster, [], operator_namespace)],
+        },
+    }
+
+
+def _client_rule(cluster: Cluster, others: list[Object], operator_namespace: str | None) -> Object:
+    rule: Object = {"ports": [{"port": "http", "protocol": "TCP"}]}
+    if clients := cluster.spec.network_policy.clients:
+        rule["from"] = [*clients, *others]
+        if operator_namespace is not None:
+            home = {"kubernetes.io/metadata.name": operator_namespace}
+            # One peer with both selectors: two peers would admit all pods of the namespace.
+            operator = {
+                "namespaceSelector": {"matchLabels": home},
+                "podSelector": {"matchLabels": {"app.kubernetes.io/name": names.MANAGER}},
+            }
+            rule["from"].append(operator)
+    return rule
 
 
 def _egress(cluster: Cluster, *ports: int) -> list[Object]:

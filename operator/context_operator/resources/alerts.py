@@ -35,6 +35,7 @@ BACKUP_AGE_S_DEFAULT = 26 * 3600
 RESTORE_FAILED, RESTORE_SLOW = "RestoreFailed", "RestoreSlow"
 FOREIGN_BACKUPS, ERASURES_NOT_SAVED = "ForeignBackups", "ErasuresNotSaved"
 FOREIGN_SECTION = "the-destination-has-backups-of-another-cluster"
+GATEWAY_SECTION = "the-gateway-does-not-reach-the-model"
 STATUS_ALERTS = {
     RESTORE_FAILED: ("5m", "critical", "The restore has failed.", "a-restore-is-not-complete"),
     RESTORE_SLOW: ("1h", "warning", "The restore is not complete.", "a-restore-is-not-complete"),
@@ -70,6 +71,10 @@ class Target:
     def matchers(self) -> str:
         """Select its nodes, whichever job scrapes them."""
         return f'namespace="{self.namespace}",pod=~"{self.name}-[0-9]+"'
+
+    @property
+    def gateway_matchers(self) -> str:
+        return f'namespace="{self.namespace}",pod=~"{self.name}-gateway-[a-z0-9]+-[a-z0-9]+"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,6 +309,21 @@ def _of_services(target: Target | None) -> Iterator[Alert]:
         healthy = _series(target, "service_healthy", f'service="{service}"')
         expression = f"min by ({CLUSTER}) ({healthy}) == 0"
         yield Alert(name, expression, after, severity, summary, SERVICE_RUNBOOK[service])
+    own = target.gateway_matchers if target else 'job!=""'
+    metric = "contextstore_gateway_upstream_calls_total"
+    failed, calls = (
+        f"sum by ({CLUSTER}) (rate({metric}{{{own}{only}}}{WINDOW}))"
+        for only in (',outcome="failed"', "")
+    )
+    yield Alert(
+        "GatewayNotHealthy",
+        f"min by ({CLUSTER}) (contextstore_gateway_upstream_up{{{own}}}) == 0"
+        f" or {failed} / {calls} > {ERROR_SHARE_MAX}",
+        "5m",
+        "critical",
+        "The gateway's calls of the model fail.",
+        GATEWAY_SECTION,
+    )
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:

@@ -18,6 +18,9 @@ LABEL = {"grafana_dashboard": "1"}
 CHOSEN = 'job="$job",namespace="$namespace"'
 """The label matchers of the nodes, in the generated queries."""
 
+GATEWAYS = 'job=~".*gateway.*",namespace="$namespace"'
+"""The same for the gateways."""
+
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
 )
@@ -31,7 +34,9 @@ def config_map(cluster: Cluster) -> Object:
     body = names.metadata(cluster, names.dashboard(meta.name), more_labels=labels)
     target = monitors.target(cluster)
     age_max_s = target.backup_age_s_max or alerts.BACKUP_AGE_S_DEFAULT
-    text = _shown(f"{target.namespace}/{target.name}", target.matchers, age_max_s)
+    text = _shown(
+        f"{target.namespace}/{target.name}", target.matchers, target.gateway_matchers, age_max_s
+    )
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -41,10 +46,14 @@ def config_map(cluster: Cluster) -> Object:
 
 
 @lru_cache(maxsize=32)
-def _shown(name: str, matchers: str, age_max_s: int) -> str:
+def _shown(name: str, matchers: str, gateways: str, age_max_s: int) -> str:
     """The JSON of a dashboard. Each reconcile asks for it."""
     text = _generated()
-    for general, own in ((BACKUP_AGE_MAX, f"vector({age_max_s})"), (CHOSEN, matchers)):
+    for general, own in (
+        (BACKUP_AGE_MAX, f"vector({age_max_s})"),
+        (CHOSEN, matchers),
+        (GATEWAYS, gateways),
+    ):
         text = text.replace(_escaped(general), _escaped(own))
     shown = json.loads(text)
     variables = [one for one in shown["templating"]["list"] if one["type"] == "datasource"]

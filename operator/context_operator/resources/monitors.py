@@ -47,6 +47,20 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
     }
 
 
+def gateway_monitor(cluster: Cluster) -> Object:
+    """PodMonitor NAME-gateway."""
+    monitoring = cluster.spec.monitoring
+    return {
+        "apiVersion": "monitoring.coreos.com/v1",
+        "kind": "PodMonitor",
+        "metadata": names.gateway_metadata(cluster, monitoring.labels),
+        "spec": {
+            "selector": {"matchLabels": names.gateway_selector(cluster.metadata.name)},
+            "podMetricsEndpoints": [{"port": "http", "interval": monitoring.interval}],
+        },
+    }
+
+
 def rules(cluster: Cluster) -> Object:
     """PrometheusRule NAME: the alerts. They link to the runbook that the nodes serve."""
     meta, spec = cluster.metadata, cluster.spec

@@ -7,7 +7,7 @@ from typing import Any
 from context_operator.resources.spec import GROUP, VERSION, Cluster
 
 MANAGER = "contextstore-operator"
-CLIENT_PORT, PEER_PORT = 4000, 4001
+CLIENT_PORT, PEER_PORT, GATEWAY_PORT = 4000, 4001, 4080
 CONTAINER = "node"
 DATA_VOLUME = "data"
 DATA_DIR = "/var/lib/contextstore"
@@ -207,6 +207,11 @@ def job_policy(cluster: str) -> str:
     return f"{cluster}-jobs"
 
 
+def gateway(cluster: str) -> str:
+    """The Deployment, the Service, the NetworkPolicy and the PodMonitor of the gateway."""
+    return f"{cluster}-gateway"
+
+
 def pull_secret(cluster: str, original: str) -> str:
     """The cluster's copy of one of the operator's image pull secrets."""
     return f"{cluster}-pull-{original}"
@@ -257,6 +262,11 @@ def job_selector(cluster: str) -> dict[str, str]:
     return {**selector(cluster), "app.kubernetes.io/component": "backup"}
 
 
+def gateway_selector(cluster: str) -> dict[str, str]:
+    """Labels that select the pods of this cluster's gateway."""
+    return {**selector(cluster), "app.kubernetes.io/component": "gateway"}
+
+
 def scheduled_selector(cluster: str) -> dict[str, str]:
     """Labels that select the ContextBackups of this cluster's schedule."""
     return {"app.kubernetes.io/instance": cluster, SCHEDULED: "true"}
@@ -293,6 +303,11 @@ def metadata(
     if is_owned:
         found["ownerReferences"] = [owner(cluster)]
     return {"name": name, "namespace": meta.namespace, **found}
+
+
+def gateway_metadata(cluster: Cluster, more_labels: Mapping[str, str] = {}) -> dict[str, Any]:
+    found = metadata(cluster, gateway(cluster.metadata.name), more_labels=more_labels)
+    return {**found, "labels": found["labels"] | gateway_selector(cluster.metadata.name)}
 
 
 def inherit(

@@ -146,6 +146,17 @@ class EmbeddingsSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     secret_ref: SecretEntry | None = None
 
 
+class GatewaySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
+    upstream: str
+    secret_ref: SecretEntry | None = None
+    replicas: int = 2
+    context_tokens: int | None = None
+    model_family: str | None = None
+    policy_ref: NameRef | None = None
+    truncation: str = "auto"
+    resources: Object | None = None
+
+
 class IssuerRef(_SpecPart, frozen=True, rename="camel", kw_only=True):
     name: str
     kind: str = "Issuer"
@@ -259,6 +270,7 @@ class ClusterSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     archive: ArchiveSpec = ArchiveSpec()
     files: FilesSpec = FilesSpec()
     embeddings: EmbeddingsSpec | None = None
+    gateway: GatewaySpec | None = None
     backup: BackupSpec | None = None
     bootstrap: Bootstrap = Bootstrap()
     auth: Auth = Auth()

@@ -40,6 +40,7 @@ PLURALS = {
     "statefulsets": "StatefulSet",
     "poddisruptionbudgets": "PodDisruptionBudget",
     "networkpolicies": "NetworkPolicy",
+    "deployments": "Deployment",
     "jobs": "Job",
     "cronjobs": "CronJob",
     "leases": "Lease",
