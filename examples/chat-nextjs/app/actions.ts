@@ -129,3 +129,11 @@ export async function inspect(id: string) {
   });
   return { messages, isCut, used_tokens, token_budget, usage };
 }
+
+/** Why the model gets nothing of a file of this message, if that is so. */
+export async function whyUnseen(id: string, seq: number) {
+  const { omitted } = await (await openChat(id)).window("ai-sdk", { media: "reference" });
+  const isLost = /^the model takes|cannot load|no image/;
+  return omitted.find((each) => each.seq === seq && each.part !== null && isLost.test(each.why))
+    ?.why;
+}

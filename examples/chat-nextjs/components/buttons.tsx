@@ -1,6 +1,6 @@
 "use client";
 
-import type { LucideIcon } from "lucide-react";
+import { Check, Copy, type LucideIcon } from "lucide-react";
 import { type ComponentProps, useState } from "react";
 
 type Props = { label: string; icon: LucideIcon } & ComponentProps<"button">;
@@ -12,6 +12,19 @@ export function IconButton({ label, icon: Icon, className = "icon", ...others }:
       <Icon />
       {className === "row" && label}
     </button>
+  );
+}
+
+/** Copies a text, and shows for a moment that it has. */
+export function CopyButton({ label, getText }: { label: string; getText: () => string }) {
+  const [isCopied, setCopied] = useState(false);
+  async function copy() {
+    await navigator.clipboard.writeText(getText());
+    setCopied(true);
+    setTimeout(() => setCopied(false), 2_000);
+  }
+  return (
+    <IconButton label={isCopied ? "Copied" : label} icon={isCopied ? Check : Copy} onClick={copy} />
   );
 }
 

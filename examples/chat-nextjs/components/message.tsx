@@ -14,9 +14,9 @@ import {
   ThumbsDown,
   ThumbsUp,
 } from "lucide-react";
-import { useState } from "react";
-import { eraseMessage, rateMessage, setHidden, showVersion } from "@/app/actions";
-import { ConfirmButton, IconButton } from "./buttons";
+import { useEffect, useState } from "react";
+import { eraseMessage, rateMessage, setHidden, showVersion, whyUnseen } from "@/app/actions";
+import { ConfirmButton, CopyButton, IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { Parts } from "./parts";
 import { useShell } from "./shell";
@@ -50,6 +50,8 @@ export function MessageView(props: Props) {
   // An answer takes no decision before its last form is stored.
   const mayDecide = isLast && !isWritten && !isSending && !hidden;
   const isEmpty = message.parts.every(({ type }) => type === "step-start");
+  const hasFile = role === "user" && !hidden && message.parts.some(({ type }) => type === "file");
+  const text = shown.parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
   const question = role === "user" ? isLast && message : before?.role === "user" && before;
 
   async function edit(edited: UIMessage) {
@@ -100,6 +102,7 @@ export function MessageView(props: Props) {
       aria-busy={isWritten}
     >
       <Parts chatId={chatId} message={shown} onDecide={mayDecide ? decide : undefined} />
+      {hasFile && <Unseen chatId={chatId} seq={seq} />}
       {erased && <p className="note">This message was erased.</p>}
       {hidden && !isCleared && !erased && <p className="note">Hidden from the model</p>}
       {metadata?.failed ? (
@@ -110,6 +113,7 @@ export function MessageView(props: Props) {
       {isWritten && <span className="writing" />}
       <footer>
         {versions && <Switcher chatId={chatId} seq={seq} versions={versions} />}
+        {text && !isWritten && <CopyButton label="Copy" getText={() => text} />}
         {role === "user" && !erased && (
           <IconButton label="Edit" icon={Pencil} onClick={() => setEditing(true)} />
         )}
@@ -160,6 +164,15 @@ export function MessageView(props: Props) {
       </footer>
     </article>
   );
+}
+
+/** Says so if the model cannot read a file of a message. */
+function Unseen({ chatId, seq }: { chatId: string; seq: number }) {
+  const [why, setWhy] = useState<string>();
+  useEffect(() => {
+    whyUnseen(chatId, seq).then(setWhy, () => undefined); // The page reports a lost connection.
+  }, [chatId, seq]);
+  return why && <p className="note">The model could not see this attachment: {why}.</p>;
 }
 
 /** "2 of 3", with buttons for the other versions of a message. */

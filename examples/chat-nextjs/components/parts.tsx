@@ -1,9 +1,14 @@
 import { getToolName, isToolUIPart, type UIMessage } from "ai";
 import { Wrench } from "lucide-react";
-import { memo } from "react";
+import { memo, useRef } from "react";
 import ReactMarkdown, { type Components } from "react-markdown";
+import rehypeHighlight from "rehype-highlight";
+import rehypeKatex from "rehype-katex";
 import remarkGfm from "remark-gfm";
+import remarkMath from "remark-math";
+import "katex/dist/katex.min.css";
 import { Attachment } from "./attachment";
+import { CopyButton } from "./buttons";
 
 interface Props {
   chatId: string;
@@ -73,16 +78,41 @@ const ELEMENTS: Components = {
   a: ({ href, children }) => link(href, children),
   // An image would load without a click, and its URL could carry the chat to any server.
   img: ({ src, alt }) => link(`${src}`, alt || "Image"),
-  // It may scroll, so the keyboard must reach it.
-  pre: ({ children }) => <pre tabIndex={0}>{children}</pre>,
+  pre: CodeBlock,
 };
+
+function CodeBlock({ children }: { children?: React.ReactNode }) {
+  const code = useRef<HTMLPreElement>(null);
+  return (
+    <div className="code">
+      {/* It may scroll, so the keyboard must reach it. */}
+      <pre ref={code} tabIndex={0}>
+        {children}
+      </pre>
+      <CopyButton label="Copy code" getText={() => code.current?.textContent ?? ""} />
+    </div>
+  );
+}
+
+/** Models also write formulas between LaTeX's brackets. Code stays as it is. */
+function withDollars(text: string): string {
+  return text.replace(
+    /(```[^]*?(?:```|$)|`[^`\n]*`)|\\\(([^\n]{1,500}?)\\\)|\\\[([^]{1,2000}?)\\\]/g,
+    (_, code, inline, block) => code ?? `$$${inline ?? block}$$`,
+  );
+}
 
 /** HTML in the text is shown as text. */
 const Markdown = memo(function Markdown({ text }: { text: string }) {
   return (
     <div className="markdown">
-      <ReactMarkdown remarkPlugins={[remarkGfm]} components={ELEMENTS}>
-        {text}
+      <ReactMarkdown
+        // A single dollar is a price.
+        remarkPlugins={[remarkGfm, [remarkMath, { singleDollarTextMath: false }]]}
+        rehypePlugins={[rehypeKatex, rehypeHighlight]}
+        components={ELEMENTS}
+      >
+        {withDollars(text)}
       </ReactMarkdown>
     </div>
   );

@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { Store } from "contextstore-client";
 import { cookies } from "next/headers";
 import { notFound } from "next/navigation";
-import { settings } from "./model";
+import { chooseModel } from "./model";
 import { currentUser } from "./user";
 
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
@@ -28,6 +28,7 @@ export async function openChat(id: string) {
   // A user's id may have characters that the id of a context cannot have.
   const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
   const policy = { strategy: "last_n", ...((await hasMemory()) && { recall }) } as const;
+  const { settings } = await chooseModel();
   return store.context(`${owner}:${id}`, { ...settings, policy, metadata: { user: user.id } });
 }
 

@@ -37,7 +37,8 @@ async function answers(url) {
   throw new Error(`${url} does not answer`);
 }
 
-export async function start() {
+/** `variables` are added to the environment of the chat. */
+export async function start(variables = {}) {
   const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium";
   const browser = await chromium.launch({ executablePath });
   const data = mkdtempSync(join(tmpdir(), "chat-"));
@@ -53,6 +54,8 @@ export async function start() {
     FAKE_WORD_MS: "5",
   };
   delete env.AI_GATEWAY_API_KEY;
+  delete env.OPENAI_BASE_URL;
+  Object.assign(env, variables);
   const options = ["--port", storePort, "--data-dir", data, "--cors-origins", chatUrl];
 
   let store;
