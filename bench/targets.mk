@@ -75,6 +75,12 @@ bench-notes: setup ## Count the key sentences in windows with notes, with recall
 bench-across: setup ## Score recall from a user's other chats beside mem0 (DATA=locomo10.json; 10 min), and compare its CPU time in 1,000 chats with a search of another commit (REF=COMMIT)
 	$(BIN)/python bench/recall/across.py $(if $(DATA),--data "$(DATA)") $(if $(REF),--ref "$(REF)") $(ARGS)
 
+bench-remembering: setup ## Let a real small model answer from a note and from another chat (2 min; the first run installs 1 GB)
+	$(BIN)/python bench/windows/remembering.py
+
+bench-gateway: setup ## Compare the CPU time and the first token of a response with agentic-api and OGX (4 min)
+	$(BIN)/python bench/peers/gateways/compare_gateways.py $(ARGS)
+
 bench-queries: setup ## Count what a search finds in eight languages, in code, and while one types (DATA=CHECKOUT of google-deepmind/xquad; 2 min)
 	$(BIN)/python bench/recall/queries.py "$(DATA)" $(ARGS)
 
