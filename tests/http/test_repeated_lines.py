@@ -96,6 +96,26 @@ async def test_no_marker_is_without_its_lines_in_a_long_run_or_a_smaller_read() 
         assert marked > 20
 
 
+@pytest.mark.parametrize(
+    ("name", "text"), [("a", "gone"), ("a", SECOND), ("b", FIRST)], ids=range(3)
+)
+async def test_a_second_result_of_a_call_leaves_no_marker_alone(name: str, text: str) -> None:
+    async with run() as api:
+        await append(api, {"role": "tool", "tool_call_id": name, "content": text})
+
+        window = await contents(api)
+
+        assert not MARKER.search("".join(window)) and "\n".join(LINES) in window[-1]
+
+
+def test_the_lines_around_a_marker_name_only_one_passage() -> None:
+    one, other = (["<output>", *half, "</output>"] for half in (LINES[:15], LINES[15:]))
+
+    spans, _ = EarlierLines({1: "\n".join(one), 2: "\n".join(other)}).find("\n".join(one))
+
+    assert spans == ((2, 16),)
+
+
 TEXTS = st.lists(st.sampled_from(["", "a" * 60, "b" * 60, "c" * 60]), max_size=40).map("\n".join)
 
 

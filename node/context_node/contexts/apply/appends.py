@@ -7,7 +7,7 @@ window, that costs as little as an append. Elsewhere in the window it is a rewri
 
 import re
 from collections.abc import Mapping, Sequence
-from itertools import islice, pairwise
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -63,7 +63,6 @@ from context_node.contexts.window.items import (
     live_item,
     timestamp,
 )
-from context_node.contexts.window.repeated_lines import EARLIER_ITEMS, without_repeated_lines
 from context_node.contexts.window.tombstones import with_revision
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
@@ -434,7 +433,7 @@ def _add_messages(
             precedes = later_question(context, message.window_version, first_seq)
         item = _record_message(state, context, message, replaced, precedes)
         if any(part.repeated for part in item.parts) and replaced is None and not precedes:
-            item = without_repeated_lines(item, islice(window.newest_first(), EARLIER_ITEMS))
+            item = window.without_repeats(item)
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
             if replaced.is_rewritten:

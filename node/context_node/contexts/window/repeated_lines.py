@@ -5,7 +5,7 @@ message is in the window with all those lines. A compaction first gives all mess
 back.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from context_node.contexts.window.items import LIVE, REPEATED_DEPTH, Item, edited
 
@@ -35,16 +35,20 @@ def with_needed_lines(items: Sequence[Item], earlier: Iterable[Item]) -> list[It
     """The items with the lines that none of the `earlier` ones has any more."""
     if not any(depth == REPEATED_DEPTH for item in items for _, depth in item.cuts):
         return list(items)
-    held = {each.seq for each in earlier if has_all_lines(each)}
-    return [_with_lines(item, held) if item.cuts else item for item in items]
+    return with_lines(items, {each.seq for each in earlier if has_all_lines(each)}.issuperset)
 
 
-def _with_lines(item: Item, held: set[int]) -> Item:
+def with_lines(items: Sequence[Item], are_held: Callable[[Iterable[int]], bool]) -> list[Item]:
+    """The items with the lines whose messages, by their seqs, are not held."""
+    return [_with_lines(item, are_held) if item.cuts else item for item in items]
+
+
+def _with_lines(item: Item, are_held: Callable[[Iterable[int]], bool]) -> Item:
     undone = [
         (position, 0)
         for position, depth in item.cuts
         if depth == REPEATED_DEPTH
         and (repeated := item.parts[position].repeated) is not None
-        and not held.issuperset(repeated.seqs)
+        and not are_held(repeated.seqs)
     ]
     return edited(item, cuts=undone) if undone else item
