@@ -16,13 +16,14 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place, find_place, previous_not_found, writable_chain
-from context_gateway.chains.previews import preview_window, takes_tools
+from context_gateway.chains.previews import MODELS_MAX, preview_window, takes_tools
 from context_gateway.chains.tenants import Tenant
+from context_gateway.checks import check_window
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.chunks import Chunk
-from context_gateway.protocol.errors import Json, Overflow, invalid, not_found
+from context_gateway.protocol.errors import Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
-from context_gateway.protocol.items import CALLS, output_digest
+from context_gateway.protocol.items import CALLS, output_digest, without_logprobs
 from context_gateway.protocol.outputs import INCOMPLETE, Output
 from context_gateway.protocol.requests import Request
 from context_gateway.settings import Settings
@@ -36,6 +37,7 @@ BUDGET_MAX = 10_000_000
 RETRY_SHARE, BLIND_RETRY_SHARE = 0.95, 0.6
 """After a refusal the window shrinks to this share of what fits; to the second share of itself if
 the server has not said what fits."""
+EXCESS_MAX = 2.0
 UNANSWERED_RETENTION = "1d"
 """For a new chain until its first response, in case this gateway dies."""
 PURGE_TIMEOUT_S = 5.0
@@ -131,12 +133,13 @@ class Turn:
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
         """Returns whether the chain is a new one."""
         chain, is_new = await writable_chain(self._tenant, place)
-        settings, body = self._window_settings(), self._request.body
+        settings = self._window_settings()
         if is_new:
             on_failure.push_async_callback(_purge, chain)
-            user = body.user or body.safety_identifier
-            metadata = {**(body.metadata or {}), **({"user": user} if user else {})}
-            first = {"default_metadata": metadata, "retention": UNANSWERED_RETENTION}
+            first = {
+                "default_metadata": self._request.chat_metadata(),
+                "retention": UNANSWERED_RETENTION,
+            }
             await writes.configure(chain, settings | first | self._settings.policy_member())
         self._stored = (
             chain,
@@ -148,6 +151,9 @@ class Turn:
 
     async def _preview(self, place: Place, budget: int | None = None) -> Window:
         settings = self._window_settings() | self._settings.policy_member()
+        if self._limit and self._request.truncation == "auto":
+            excess = self._tenant.excesses.get(self._request.model, 1.0)
+            settings["token_budget"] = int(settings["token_budget"] / excess)
         settings |= {"token_budget": budget} if budget else {}
         may_drop = self._request.truncation == "auto"
         return await preview_window(self._tenant, place, settings, may_drop=may_drop)
@@ -172,12 +178,7 @@ class Turn:
                 return
 
     def _model_request(self, window: Window) -> Json:
-        if window.waits_for:
-            raise invalid(f"No tool output found for function call {window.waits_for[0]}.", "input")
-        if not window.messages:
-            raise invalid("The model would get no message. Send a question as input.", "input")
-        if window.over_budget and self._limit and window.used_tokens > self._limit:
-            raise self._too_large()
+        check_window(self._request, window, self._limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
             raise Overflow('Send less, or use truncation "auto".', self._limit)
@@ -202,6 +203,9 @@ class Turn:
         elif self._limit and refused.token_budget > self._limit:
             budget = int((self._limit - self._answer_room(self._limit)) * RETRY_SHARE)
         if self._stored is None:
+            if overflow.prompt_tokens and len(self._tenant.excesses) < MODELS_MAX:
+                excess = overflow.prompt_tokens / max(1, refused.used_tokens)
+                self._tenant.excesses[self._request.model] = min(max(1.0, excess), EXCESS_MAX)
             return await self._preview(place, max(1, budget))
         (chain, opened), settings = self._stored, self._window_settings()
         if self._limit is None:
@@ -259,7 +263,7 @@ class Turn:
             sent_items=len(self._request.items),
             waits_for_results=any(item["type"] in CALLS for item in output.items),
         )
-        await writes.commit(chain, opened, output.items, record)
+        await writes.commit(chain, opened, [*map(without_logprobs, output.items)], record)
 
 
 async def _purge(chain: Chain) -> None:

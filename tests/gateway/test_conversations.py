@@ -3,6 +3,7 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, user
 from support.gateway.model_server import Model, end, text
 from support.machine.waiting import wait_until
@@ -50,7 +51,7 @@ def test_a_failed_response_adds_nothing(gateway: Gateway, model: Model):
     assert listed(gateway, name) == ["One", "Re: One"]
 
 
-def test_responses_at_the_same_time_both_stay(gateway: Gateway, model: Model):
+def test_responses_at_the_same_time_both_stay(gateway: Gateway, model: Model, store: Store):
     name, go = create(gateway), threading.Event()
     model.plays.append([text("Late"), go, end()])
     with ThreadPoolExecutor(1) as pool:
@@ -61,6 +62,8 @@ def test_responses_at_the_same_time_both_stay(gateway: Gateway, model: Model):
         inputs = gateway.http.get(f"/responses/{slow.result()['id']}/input_items").json()["data"]
     assert listed(gateway, name) == ["Fast", "Re: Fast", "Slow", "Late"]
     assert inputs[0]["content"][0]["text"] == "Slow"
+    gateway.http.delete(f"/conversations/{name}/items/{inputs[0]['id']}").raise_for_status()
+    assert "Slow" not in str([*store.context(name).history(branch="all")])
 
 
 def test_a_question_that_is_repeated_with_its_result_is_stored_once(gateway: Gateway):

@@ -52,7 +52,6 @@ def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
         assert "4000 tokens" in refused.text
     assert model.refusals == 1
     assert gateway.ask("More", last)["status"] == "completed"
-    assert gateway.ask(question(0) * 40)["status"] == "completed"
 
 
 def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(
@@ -69,10 +68,25 @@ def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(
     assert error_of(refused) == (400, "context_length_exceeded")
 
 
+@pytest.mark.parametrize("store", [True, False])
+def test_a_question_is_never_cut(gateway: Gateway, model: Model, store: bool):
+    assert error_of(gateway.post(question(0) * 60, store=store)) == (400, "context_length_exceeded")
+    assert not model.requests
+
+
+def test_a_history_that_is_not_stored_is_refused_only_once(gateway: Gateway, model: Model):
+    history = []
+    for number in range(60):
+        history.append({"role": "user", "content": question(number)})
+        history += gateway.ask(history, store=False)["output"]
+    assert model.refusals == 1
+
+
 def test_tools_take_no_room_from_a_model_that_gets_none(gateway: Gateway, model: Model):
     tools = [{**WEATHER, "description": "word " * 2_900}]
     chat(gateway, 3, model="phi-4", tools=tools)
     assert len(model.said()) == 5 and "tools" not in model.requests[-1]
+    assert gateway.post("Hi", model="phi-4", tools=tools, tool_choice="required").status_code == 400
 
 
 def test_the_answer_has_room(gateway: Gateway, model: Model):

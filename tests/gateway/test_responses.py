@@ -18,6 +18,13 @@ from support.gateway.gateways import (
 from support.gateway.model_server import Json, Model, call, chunk, end, text
 from support.nodes.contextstore_process import RunningNode
 
+PDF = {
+    "type": "input_file",
+    "filename": "a.pdf",
+    "file_data": "data:application/pdf;base64,JVBERi0xLjQK",
+}
+STRAY = {"type": "function_call_output", "call_id": "unknown", "output": "rain"}
+
 
 def texts(store: Store, response: Json) -> list[str]:
     """Of all branches of its context."""
@@ -164,6 +171,8 @@ def test_a_deleted_response_is_erased(gateway: Gateway, model: Model, store: Sto
     store.context(context_of(first)).erase_message(newest["id"])
     assert error_of(gateway.post("Again", previous_response_id=newest["id"])) == error_of(gone)
     alone = gateway.ask("Alone")
+    model.plays.append((500, "broken"))
+    assert gateway.post("Unanswered", previous_response_id=alone["id"]).status_code == 502
     gateway.http.delete(f"/responses/{alone['id']}").raise_for_status()
     assert not [*store.list(context_of(alone), status="any")]
 
@@ -184,6 +193,24 @@ def test_input_items_have_pages_and_are_counted(gateway: Gateway):
         return gateway.http.post("/responses/input_tokens", json=body).json()["input_tokens"]
 
     assert count() < count(previous_response_id=last["id"]) < count(instructions="word " * 200)
+
+
+def test_large_logprobs_are_returned_but_not_stored(gateway: Gateway, model: Model):
+    piece, token = text("Yes"), {"token": "x" * 2_000_000, "logprob": 0.0}
+    piece["choices"][0]["logprobs"] = {"content": [token]}
+    model.plays.append([piece, end()])
+    assert gateway.ask("Hi", top_logprobs=1)["output"][0]["content"][0]["logprobs"] == [token]
+
+
+def test_a_compacted_chat_has_its_user_and_gets_new_rules(
+    gateway: Gateway, model: Model, store: Store
+):
+    compacted = gateway.http.post(
+        "/responses/compact", json={"model": "chat", "input": "One", "user": "bo"}
+    ).json()
+    assert [each.id for each in store.list(metadata={"user": "bo"})] == [context_of(compacted)]
+    gateway.ask([{"role": "developer", "content": "Rule"}, *compacted["output"], user("Two")])
+    assert model.said() == [("user", "One\n\nRule\n\nTwo")]
 
 
 def test_a_compaction_item_stands_for_its_history(gateway: Gateway, model: Model):
@@ -250,6 +277,9 @@ def test_custom_and_namespaced_tools_are_functions_for_the_model(gateway: Gatewa
         ({"input": [{"type": "mcp_call"}]}, "input[0]"),
         ({"input": [{"role": "robot", "content": "Hi"}]}, "input[0].role"),
         ({"input": None}, "input"),
+        ({"input": [{"role": "user", "content": [PDF]}]}, "input"),
+        ({"input": [{"role": "user", "content": [PDF]}], "store": False}, "input"),
+        ({"input": [user("Hi"), {"role": "assistant", "content": "Yes"}, STRAY]}, "input"),
         ({"model": None}, "model"),
         ({"temperature": "warm"}, "temperature"),
         ({"conversation": "c", "previous_response_id": "r"}, "conversation"),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from contextstore import Store
-from support.gateway.gateways import WEATHER, Gateway, running_gateway
+from support.gateway.gateways import WEATHER, Gateway, running_gateway, user
 from support.gateway.llama import MODEL, running_llama
 from support.gateway.model_server import Model, call, chunk, end, running_model, text
 from support.machine.effort import EFFORT
@@ -126,7 +126,8 @@ def test_a_real_server_names_its_limit(node: RunningNode, keys: dict[str, str]):
         running_llama(512) as llama,
         running_gateway(node.url, str(llama.base_url), key=keys["acme"]) as gateway,
     ):
-        long = "Name a city in France. " * 200
+        turn = [user("Name a city in France."), {"role": "assistant", "content": "Paris."}]
+        long = [*turn * 100, turn[0]]
         refused = gateway.post(long, truncation="disabled")
         assert refused.status_code == 400 and "512 tokens" in refused.text
         assert (

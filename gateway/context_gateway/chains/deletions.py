@@ -1,22 +1,33 @@
 """Deletes a response for good."""
 
-from context_gateway.chains.chain import Chain, Stored
+from contextlib import aclosing
+
+from context_gateway.chains.chain import Chain, Stored, stored_response
 
 
 async def delete_response(chain: Chain, stored: Stored) -> None:
-    """Erase its input, its output and its record. A conversation keeps its items. The record goes
-    last, so the request can be repeated after a failure."""
+    """Erase its input, its output and its record; with the last response of a chain, all of it. A
+    conversation keeps its items. The record goes last, so the request can be repeated."""
     record, first_output = stored.record, stored.seq - len(stored.record.outputs)
     seqs: list[int] = []
     if "conversation" not in record.response:
+        if not await _has_other_response(chain, stored):
+            return await chain.context.delete(purge=True)
         seqs = [*range(first_output, stored.seq)]
         if not await _shares_input(chain, stored, first_output):
-            if not record.parent_seq and (await chain.context.info()).last_seq == stored.seq:
-                return await chain.context.delete(purge=True)
             found = await chain.items(record.parent_seq, record.input_seq, stored.seq, 10**6)
             seqs += [seq for seq, _ in found.items]
     for seq in [*seqs, stored.seq]:
         await chain.context.erase_message(seq)
+
+
+async def _has_other_response(chain: Chain, stored: Stored) -> bool:
+    messages = chain.context.history(newest_first=True, branch="all", media="reference")
+    async with aclosing(messages):
+        async for message in messages:
+            if message["seq"] != stored.seq and stored_response(message):
+                return True
+    return False
 
 
 async def _shares_input(chain: Chain, stored: Stored, first_output: int) -> bool:

@@ -62,7 +62,10 @@ async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = Fal
     else:
         marks = [at for at, item in enumerate(items) if item["type"] == COMPACTION]
         if marks:
-            previous, items = items[marks[-1]]["encrypted_content"], items[marks[-1] + 1 :]
+            rules = [
+                one for one in items[: marks[-1]] if one.get("role") in ("system", "developer")
+            ]
+            previous, items = items[marks[-1]]["encrypted_content"], rules + items[marks[-1] + 1 :]
         if previous:
             chain, stored = await _find_previous(tenant, previous)
     items = await resolved(tenant, items)

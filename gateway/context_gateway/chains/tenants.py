@@ -43,6 +43,9 @@ class Tenant:
     known: dict[str, Known] = field(default_factory=dict)
     tool_models: dict[str, bool] = field(default_factory=dict)
     """The results of `takes_tools`."""
+    excesses: dict[str, float] = field(default_factory=dict)
+    """By model, its count of a refused window for each token of the store's. It is for windows that
+    are not stored, which have no context to remember it."""
     turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
     """By chain. They spare the writes of one gateway from failing each other's conditions."""
 

@@ -32,6 +32,7 @@ class Opened:
     parent_seq: int
     input_seq: int
     window: Window
+    items: Sequence[Json]
 
 
 async def configure(chain: Chain, settings: Json) -> Known:
@@ -60,7 +61,7 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
             if known is not assumed:
                 await _check_parent(chain, assumed)
             if window := await _step(chain, parent_seq, batches[0], known):
-                return Opened(parent_seq, window.body["head_seq"], window)
+                return Opened(parent_seq, window.body["head_seq"], window, items)
             if chain.known is not None:
                 break
         await _check_parent(chain, assumed)
@@ -69,7 +70,7 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
             # They were deleted since an equal request.
             again = _batches(group._replace(digest=random_text()), items)
             input_seq = await _append(chain, parent_seq, [*again])
-        return Opened(parent_seq, input_seq, await _read(chain, input_seq, settings, None))
+        return Opened(parent_seq, input_seq, await _read(chain, input_seq, settings, None), items)
 
 
 async def reopen_window(chain: Chain, opened: Opened, settings: Json, budget: int | None) -> Opened:
@@ -110,18 +111,27 @@ async def _commit_last(
         last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
         parent_seq, copies = opened.input_seq, list[Json]()
         if newest is not None and newest["seq"] != opened.parent_seq:
-            own = await chain.items(opened.parent_seq, opened.input_seq, opened.input_seq, 10**6)
-            parent_seq, group = newest["seq"], Group(chain.id, random_text(), INPUT)
-            copies = named(group, [item for _, item in own.items])
+            parent_seq = newest["seq"]
+            copies = named(Group(chain.id, random_text(), INPUT), opened.items)
             input_seq = last_seq + len(copies) if copies else parent_seq
             record = msgspec.structs.replace(record, parent_seq=parent_seq, input_seq=input_seq)
         try:
             messages = [*copies, *output, record.as_message()]
             await chain.context.append(messages, parent=parent_seq, if_seq=last_seq)
-            return chain.remember(None)
         except Conflict as conflict:
             await _pause(conflict)
+        else:
+            chain.remember(None)
+            return await _erase_originals(chain, opened, parent_seq) if copies else None
     raise _busy()
+
+
+async def _erase_originals(chain: Chain, opened: Opened, head_seq: int) -> None:
+    """No route would reach them. Those that an equal request has answered are in the branch."""
+    low, high, count = opened.parent_seq, opened.input_seq, len(opened.items)
+    own, kept = [await chain.items(low, high, head, count) for head in (high, head_seq)]
+    for seq in {seq for seq, _ in own.items} - {seq for seq, _ in kept.items}:
+        await chain.context.erase_message(seq)
 
 
 async def add_items(chain: Chain, items: Sequence[Json]) -> list[Json]:

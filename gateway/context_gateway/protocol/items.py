@@ -82,7 +82,7 @@ def output_digest(item: Json) -> str:
     if item["type"] == "reasoning":
         return ""
     if item["type"] not in CALLS:
-        return digest_text(_text(item.get("content") or "").encode())
+        return digest_text(content_text(item.get("content") or "").encode())
     given = item.get("arguments", item.get("input"))
     try:
         given = msgspec.json.decode(given or "{}")
@@ -91,7 +91,8 @@ def output_digest(item: Json) -> str:
     return digest_text(_canonical([item["name"], given]))
 
 
-def _text(content: str | list[Json]) -> str:
+def content_text(content: str | list[Json]) -> str:
+    """The text of a message, in either API."""
     if isinstance(content, str):
         return content
     return "".join([str(part.get("text") or part.get("refusal") or "") for part in content])
@@ -109,3 +110,11 @@ def as_listed(item: Json) -> Json:
     defaults: dict[str, Json] = {"output_text": {"annotations": [], "logprobs": []}}
     content = [{**defaults.get(part.get("type", ""), {}), **part} for part in content]
     return {"status": "completed", **item, "content": content}
+
+
+def without_logprobs(item: Json) -> Json:
+    """An item of an output as it is stored. They can be a thousand times as large as its text."""
+    if item["type"] != "message":
+        return item
+    parts = [{**part, "logprobs": []} if "logprobs" in part else part for part in item["content"]]
+    return {**item, "content": parts}

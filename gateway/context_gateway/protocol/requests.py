@@ -87,6 +87,11 @@ class Request:
     def is_stored(self) -> bool:
         return self.body.store is not False
 
+    def chat_metadata(self) -> Json:
+        """For the context of a new chain."""
+        user = self.body.user or self.body.safety_identifier
+        return {**(self.body.metadata or {}), **({"user": user} if user else {})}
+
     def options(self, *, has_tools: bool) -> Json:
         """The members of the request to the model, except its input and its size."""
         body = self.body

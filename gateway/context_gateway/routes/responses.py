@@ -91,10 +91,13 @@ async def compact(request: web.Request) -> web.Response:
     asked, tenant = await _parse(request), request[TENANT]
     if asked.conversation:
         raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
+    if not asked.is_stored:
+        raise unsupported("compacting without storing", "Each window fits anyway.", "store")
     place = await find_place(tenant, asked)
     chain, is_new = await writable_chain(tenant, place)
     if is_new:
-        await writes.configure(chain, request.app[SERVICES].settings.policy_member())
+        policy = request.app[SERVICES].settings.policy_member()
+        await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
     group = Group(chain.id, place.digest, random_text())
     response = {
         "id": group.response_id,

@@ -102,14 +102,15 @@ class Variant(NamedTuple):
         return formats.begin(self.format, model, rewrites, measure=measure, alias=alias, **settings)
 
     def whole(self, metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble) -> bytes:
-        """The JSON of a window that no cache keeps. Its `omitted` is empty."""
+        """The JSON of a window that no cache keeps."""
         if self.format == formats.PARTS:
             return render_window(metadata, items, preamble)
         writer = self.begin(metadata, preamble)
         step = writer.write([_decode(item.body) for item in items], settle_max=0)
         assert step is not None
         body = {**step.rest.members, writer.list_name: step.rest.elements, **step.settled.members}
-        return _encode({**body, "omitted": []})[:-1] + b"," + self.encode(metadata, step)[1:]
+        body["omitted"] = step.settled.omitted + step.rest.omitted
+        return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
         """The metadata as a JSON object, with what the writer's last step says."""

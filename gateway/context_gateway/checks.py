@@ -1,0 +1,40 @@
+"""Refuses a window for which the model's answer would look right, but be wrong."""
+
+import re
+
+from context_gateway.protocol.errors import Json, Overflow, invalid
+from context_gateway.protocol.items import content_text
+from context_gateway.protocol.requests import Request
+from contextstore import Window
+
+KEPT_SHARE_MIN = 0.9
+"""The store trims white space, but a cut takes more than this leaves."""
+
+_LOST_FILE = re.compile(r"^the model takes|cannot (load|hold)|the file is (no|empty)")
+"""Among the reasons in a window's `omitted`."""
+
+
+def check_window(request: Request, window: Window, limit: int | None) -> None:
+    """Raises `ApiError` unless the model gets the last item, and can do what the request asks."""
+    last: Json = request.items[-1] if request.items else {}
+    if window.waits_for:
+        raise invalid(f"No tool output found for function call {window.waits_for[0]}.", "input")
+    is_asked = last.get("role") == "user" or "output" in last
+    if not window.messages or (is_asked and window.ends_with == "assistant"):
+        text = "The input has no question, and no output with the call_id of a waiting call."
+        raise invalid(text, "input")
+    if request.tools and "tools" not in window and request.tool_choice not in ("auto", "none"):
+        text = "The chat template of this model has no tools. Choose another, or check the"
+        raise invalid(f"{text} gateway's --model-family.", "tool_choice")
+    if window.over_budget and limit and window.used_tokens > limit:
+        raise Overflow("Shorten the instructions, the tools or the last message.", limit)
+    if last.get("role") != "user":
+        return
+    for each in window.omitted:
+        is_own = each["seq"] == window.body["head_seq"] and each["part"] is not None
+        if is_own and _LOST_FILE.search(each["why"]):
+            raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")
+    given, sent = (content_text(each["content"] or "") for each in (last, window.messages[-1]))
+    if len(sent) < KEPT_SHARE_MIN * len("".join(given.split())):
+        advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
+        raise Overflow(f"{advice} answer.", limit)
