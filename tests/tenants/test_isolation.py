@@ -31,7 +31,7 @@ IMAGE = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PHOT
 OPEN = {"id": "open", "role": "assistant", "content": "It is", "open": True}
 REWRITE = {"covers": [1, 2], "replacement": [QUESTION]}
 CHAT = "/v1/contexts/<chat>"
-FILTERED = "/v1/contexts?", "/v1/search?"
+FILTERED = "/v1/notes?", "/v1/contexts?", "/v1/search?"
 """The prefix of another tenant selects nothing here, and is not refused."""
 
 REQUESTS: dict[str, list[tuple[str, Any]]] = {

@@ -19,6 +19,7 @@ const ROOTS = [
   "Message",
   "MessageMetadataResponse",
   "MessagesResponse",
+  "Notes",
   "PolicyPreviewResponse",
   "Problem",
   "KeyResponse",

@@ -607,6 +607,24 @@ export interface components {
             };
         };
         /**
+         * Notes
+         * @description The oldest first. `complete` is false if a shard was slow or unavailable.
+         */
+        Notes: {
+            notes: components["schemas"]["Note"][];
+            complete: boolean;
+        };
+        /**
+         * Note
+         * @description The best sentences of a user's message, word for word.
+         */
+        Note: {
+            context_id: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            text: string;
+        };
+        /**
          * PolicyPreviewResponse
          * @description A conversation replayed under its present settings (`before`) and under the new ones. Of a
          *         very long conversation only the newest messages are replayed, from `from_seq` on.
@@ -787,6 +805,8 @@ export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
+export type Notes = components['schemas']['Notes'];
+export type Note = components['schemas']['Note'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];

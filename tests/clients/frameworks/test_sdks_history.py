@@ -37,6 +37,7 @@ def test_a_model_searches_and_reads_and_never_finds_its_own_calls(
         window = chat.step(format, {"role": "user", "content": "Where is my home?"})
         window = chat.step(format, ask(format, window, tools), window=window)
         (call,) = window.waiting_calls
+        call["input"].pop("conversation", None)  # No other conversation is named Lisbon.
         results.append(chat.run_history_tool(call["name"], call["input"]))
         result = {"role": "tool", "tool_call_id": call["id"], "content": results[-1]}
         window = chat.step(format, result)
