@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
 
-import { ask, barriers, button, DEADLINE_MS, photo, ready } from "./page.mjs";
+import { barriers, button, DEADLINE_MS, photo, ready, send } from "./page.mjs";
 import { start } from "./servers.mjs";
 
 const CODE = "def area(r):\n    return '\\(r\\)'\n";
@@ -42,7 +42,9 @@ test("a served model answers with code and formulas, and cannot see a photo", as
     .or(page.getByRole("img", { name: "view.png" }))
     .first()
     .waitFor();
-  const answer = await ask(page, "What is this?");
+  await send(page, "What is this?");
+  const answer = page.locator("article.assistant");
+  await button(answer, "Good answer").waitFor();
   await page.getByText("The model could not see this attachment").waitFor();
   assert.equal(asked[0].model, "llama3.1:8b");
   assert.match(await answer.innerText(), /\$5 or \$6/);
