@@ -64,6 +64,8 @@ COMPARED_BYTES_MAX = 65_536
 
 CHOSEN_FACTOR = 6
 """A value that a person or a model wrote weighs this much more than one that a tool returned."""
+COUNTED_KINDS = ("name", "path")
+"""These weigh by their uses. An id that many results repeat is not more likely to be needed."""
 CROWD_SIZE = 6
 """More values with one key in one part share their weight, as in the results of a search."""
 WEIGHT_UNIT = 64
@@ -150,13 +152,15 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
             if part["type"] == "text" and item.role == "assistant":
                 mentioned.update(found.value for found in in_text(part["text"]))
             for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):
-                fresh[found.value] += weight
+                if found.key in COUNTED_KINDS and not found.is_named:
+                    weights[found.value] += weight
+                fresh[found.value] = max(fresh[found.value], weight)
                 known = entries.get(found.value)
                 if known is None or (found.is_named and weight >= known.weight):
                     # A name from JSON says more than the kind that a text gives.
                     named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
                     entries[found.value] = ListEntry(item.seq, *named)
-    weights.update(fresh)
+    weights |= fresh  # the higher of each
     for value in mentioned & entries.keys():
         # What a model only wrote may be invented. But it shows which known values matter.
         weights[value] = max(weights[value], WEIGHT_UNIT * CHOSEN_FACTOR * 4)

@@ -44,8 +44,8 @@ FOUND_MAX = 400
 """Maximum number of identifiers that one part gives."""
 
 EXACT, CODE, WORD = 8, 4, 2
-"""The strength of a value: an id, a path or an address; a date, a number, a code of letters or a
-name in code; any other short value."""
+"""The strength of a value: an id, a path or an address; a date, a number or a code of letters; a
+name in code or any other short value."""
 
 
 class Found(NamedTuple):
@@ -152,7 +152,7 @@ def in_text(text: str) -> Iterator[Found]:
             taken.update([value] if kind == "id" else re.split("[/.]", value))
     for value in dict.fromkeys(_NAME.findall(text)):
         if value not in taken and len(value) <= NAME_CHARS_MAX and SIGN not in value:
-            yield Found("name", value, CODE, False)
+            yield Found("name", value, WORD, False)
 
 
 def _id_strength(word: str) -> int:
