@@ -78,7 +78,7 @@ def running_fronts(upstream: str, *, is_alone: bool) -> Iterator[list[Front]]:
             PEERS.install()
             variables = {"HOME": home, "UPSTREAM": f"{upstream}/v1", "RUST_LOG": "error"}
             variables |= {"LLM_API_BASE": upstream, "GATEWAY_HOST": "127.0.0.1"}
-            variables |= {"OGX_LOGGING": "all=error,server=error,uvicorn=error"}
+            variables |= {"OGX_LOGGING": "all=error,server=error"}
             agentic = [
                 "sh",
                 "-c",
