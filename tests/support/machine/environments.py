@@ -11,7 +11,7 @@ from support.machine.project_tools import tool
 from support.nodes.contextstore_process import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-SOURCES = ("clients/python", "node", "operator", "tests")
+SOURCES = ("clients/python", "gateway", "node", "operator", "tests")
 
 
 class Environment(NamedTuple):
