@@ -11,8 +11,9 @@ async def delete_response(chain: Chain, stored: Stored) -> None:
     record, first_output = stored.record, stored.seq - len(stored.record.outputs)
     seqs: list[int] = []
     if "conversation" not in record.response:
-        if not await _has_other_response(chain, stored):
-            return await chain.context.delete(purge=True)
+        async with chain.turn:  # This gateway commits no child between the check and the purge.
+            if not await _has_other_response(chain, stored):
+                return await chain.context.delete(purge=True)
         seqs = [*range(first_output, stored.seq)]
         if not await _shares_input(chain, stored, first_output):
             found = await chain.items(record.parent_seq, record.input_seq, stored.seq, 10**6)
