@@ -14,6 +14,7 @@ from xml.etree import ElementTree
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from aiohttp.typedefs import Handler
 
 from support.archive.postgres import programs
 from support.formats.datasets import SAMPLE
@@ -68,10 +69,19 @@ class MemoryStore:
 
 
 async def with_server(store: MemoryStore, work: Callable[[str], None]) -> None:
-    """Serve a store with the app of the benchmark while `work` runs in a thread with its URL."""
+    """Serve a store with the app of the benchmark while `work` runs in a thread with its URL. The
+    first append is refused as by an overloaded node, which is no wrong response."""
     import app
 
-    application = web.Application()
+    refusals = [{"error": "overloaded"}]
+
+    @web.middleware
+    async def refuse_once(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.method == "POST" and refusals:
+            return web.json_response(refusals.pop(), status=503, headers={"Retry-After": "1"})
+        return await handler(request)
+
+    application = web.Application(middlewares=[refuse_once])
     application.add_routes(app.routes(store))
     async with TestServer(application) as server:
         await asyncio.to_thread(work, str(server.make_url("")).rstrip("/"))

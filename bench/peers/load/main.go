@@ -3,8 +3,7 @@
 // Each connection has one pending write. By default this is a closed loop. With a rate it is an open loop: writes are due at fixed times, and
 // their latency counts from then on, even if they are sent late.
 //
-// The measurement starts when every connection has made one write. A write that fails ends the program with an error. Only writes with
-// idempotency keys are retried after a 503, and the retries are counted.
+// The measurement starts when every connection has made one write. A write that fails ends the program with an error.
 package main
 
 import (
@@ -17,7 +16,6 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -41,7 +39,6 @@ type plan struct {
 	Rate        float64    `json:"rate"`   // writes per second; 0 for a closed loop
 	Writes      int64      `json:"writes"` // maximum number of writes; 0 for no limit
 	Times       bool       `json:"times"`  // print the latency of each write
-	Keyed       bool       `json:"keyed"`  // http: each write has an idempotency key, and is retried after a 503
 }
 
 type writer interface {
@@ -54,28 +51,19 @@ type httpWriter struct {
 	conn     *shared.Conn
 	requests map[string][]byte
 	numbers  map[string][]int
-	keyed    bool
 }
 
-// number is a placeholder. In a body it is replaced by a unique number for each message, in the key header by one for each write.
+// number is a placeholder. In a body it is replaced by a unique number for each message.
 var number = []byte("##########")
-var numbered, keysUsed, retried atomic.Int64
+var numbered atomic.Int64
 
-// keyHeader has a prefix that is unique to this process, so that its keys differ from those of earlier runs.
-var keyHeader = fmt.Sprintf("Idempotency-Key: load-%x-", time.Now().UnixNano())
-
-const retryPause, retryFor = 50 * time.Millisecond, 30 * time.Second
-
-func newHTTPWriter(target string, keys []string, body string, keyed bool) (writer, error) {
+func newHTTPWriter(target string, keys []string, body string) (writer, error) {
 	conn, err := shared.Dial(target)
 	if err != nil {
 		return nil, err
 	}
-	w := &httpWriter{conn, map[string][]byte{}, map[string][]int{}, keyed}
+	w := &httpWriter{conn, map[string][]byte{}, map[string][]int{}}
 	headers := "Content-Type: application/json\r\n"
-	if keyed {
-		headers += keyHeader + string(number) + "\r\n"
-	}
 	for _, key := range keys {
 		w.requests[key] = fmt.Appendf(nil, "POST %s HTTP/1.1\r\nHost: %s\r\n%sContent-Length: %d\r\n\r\n%s",
 			key, target, headers, len(body), body)
@@ -99,21 +87,8 @@ func (w *httpWriter) write(_ context.Context, key string) error {
 			copy(request[at:], fmt.Sprintf("%0*d", len(number), first+int64(i)))
 		}
 	}
-	if !w.keyed {
-		_, err := w.conn.Ask(request)
-		return err
-	}
-	at := bytes.Index(request, []byte(keyHeader)) + len(keyHeader)
-	copy(request[at:], fmt.Sprintf("%0*d", len(number), keysUsed.Add(1)))
-	for until := time.Now().Add(retryFor); ; {
-		_, err := w.conn.Ask(request)
-		var response shared.Refused
-		if !errors.As(err, &response) || !strings.HasPrefix(response.Status, "HTTP/1.1 503") || time.Now().After(until) {
-			return err
-		}
-		retried.Add(1)
-		time.Sleep(retryPause)
-	}
+	_, err := w.conn.Ask(request)
+	return err
 }
 
 // etcdWriter writes by gRPC. A batch is one transaction.
@@ -174,7 +149,7 @@ func writers(p plan) ([]writer, error) {
 		target := p.Targets[i%len(p.Targets)]
 		switch p.Kind {
 		case "http":
-			w, err := newHTTPWriter(target, p.Keys[i%len(p.Targets)], p.Body, p.Keyed)
+			w, err := newHTTPWriter(target, p.Keys[i%len(p.Targets)], p.Body)
 			if err != nil {
 				return nil, err
 			}
@@ -232,7 +207,6 @@ func run(p plan) (map[string]any, error) {
 	found := map[string]any{
 		"writes": len(times.Each), "all_writes": len(times.Each) + len(all), "seconds": times.Elapsed.Seconds(),
 		"p50_ms": shared.Quantile(times.Each, 0.50), "p99_ms": shared.Quantile(times.Each, 0.99), "load_cpu_s": shared.CPUSeconds(),
-		"retried": retried.Load(),
 	}
 	if p.Times {
 		each := make([]float64, len(times.Each))

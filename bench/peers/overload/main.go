@@ -12,8 +12,6 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -84,12 +82,11 @@ func (c *client) ask(request []byte) (pause time.Duration, err error) {
 		return 0, err
 	}
 	body, _ := c.conn.Reader.Peek(length)
-	retryAfter, _ := strconv.ParseFloat(c.conn.RetryAfter, 64)
-	if retryAfter == 0 || !strings.Contains(string(body), `"overloaded"`) {
+	if pause = c.conn.Pause(string(body)); pause == 0 {
 		return 0, shared.Refused{Status: status, Body: string(body)}
 	}
 	_, err = c.conn.Reader.Discard(length)
-	return seconds(retryAfter * (1 + rand.Float64()/2)), err
+	return pause, err
 }
 
 // complete sends a request until it succeeds or fails.

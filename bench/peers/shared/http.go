@@ -4,17 +4,19 @@ import (
 	"bufio"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Conn sends prepared HTTP/1.1 requests on one connection.
 type Conn struct {
 	net.Conn
 	Reader     *bufio.Reader
-	RetryAfter string // that header of the last response
+	retryAfter string // that header of the last response
 	body       []byte
 }
 
@@ -33,7 +35,32 @@ func Dial(target string) (*Conn, error) {
 }
 
 // Ask sends a request and returns the body of its response, which is valid until the next call. An error status is a Refused.
+//
+// An overloaded node writes nothing and names a pause. Then Ask waits and repeats the request, as a client would, for up to a minute.
 func (c *Conn) Ask(request []byte) ([]byte, error) {
+	body, err := c.askOnce(request)
+	for waited := time.Duration(0); err != nil && waited < time.Minute; {
+		pause := c.Pause(err.Error())
+		if pause == 0 {
+			break
+		}
+		time.Sleep(pause)
+		waited += pause
+		body, err = c.askOnce(request)
+	}
+	return body, err
+}
+
+// Pause returns how long our clients wait after the last response, whose body is given; 0 unless it says that the node is overloaded.
+func (c *Conn) Pause(body string) time.Duration {
+	if !strings.Contains(body, `"overloaded"`) {
+		return 0
+	}
+	seconds, _ := strconv.ParseFloat(c.retryAfter, 64)
+	return time.Duration(seconds * (1 + rand.Float64()/2) * float64(time.Second))
+}
+
+func (c *Conn) askOnce(request []byte) ([]byte, error) {
 	if _, err := c.Write(request); err != nil {
 		return nil, err
 	}
@@ -64,7 +91,7 @@ func (c *Conn) ReadHeaders() (status string, length int, err error) {
 	if len(status) < 12 {
 		return "", 0, errors.New("no HTTP status: " + status)
 	}
-	for length, c.RetryAfter = -1, ""; ; {
+	for length, c.retryAfter = -1, ""; ; {
 		line, err := c.Reader.ReadSlice('\n')
 		if err != nil {
 			return "", 0, err
@@ -77,7 +104,7 @@ func (c *Conn) ReadHeaders() (status string, length int, err error) {
 				return "", 0, err
 			}
 		} else if strings.EqualFold(name, "retry-after") {
-			c.RetryAfter = strings.TrimSpace(value)
+			c.retryAfter = strings.TrimSpace(value)
 		}
 	}
 }

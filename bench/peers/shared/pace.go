@@ -41,7 +41,8 @@ func Work(workers []func(due time.Time) error, pace Pace) (Times, error) {
 				failed.Store(&err)
 			}
 			ready.Done()
-			begun, due := <-start, time.Now()
+			begun := <-start
+			due := begun // So each worker makes a run, however late it begins.
 			until := begun.Add(time.Duration(pace.Seconds * float64(time.Second)))
 			for err == nil && due.Before(until) {
 				slot := slots.Add(1) - 1
