@@ -1,6 +1,7 @@
 """Each make target that README names works in a new clone, with only its own set-up.
 
-`make test` is the exception: `.ci/run` begins with it.
+`make test` is the exception: `.ci/run` begins with it. Targets that build on `make setup`, as it
+does, run only with `.ci/run --install`.
 """
 
 import os
@@ -66,11 +67,13 @@ def test_make_kube_gets_as_far_as_the_start_of_kubernetes(clone: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_make_demo_compares_the_windows(clone: Path) -> None:
     assert "LlamaIndex Memory" in make(clone, "demo", SAMPLE, "ARGS=--budgets 300")
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_make_bench_compares_a_step(clone: Path) -> None:
     options = "ARGS=--sizes 7k --formats openai --turns 1 --seconds 0.2"
     assert "× the table" in make(clone, "bench", "NAME=step", SAMPLE, options)
