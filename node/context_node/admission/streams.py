@@ -2,6 +2,8 @@
 
     memory = StreamMemory(budget, "key-1")
     await memory.reserve(largest_read_bytes)    # before the stream reads messages
+    with await memory.turn():
+        ...                                     # it reads them
     memory.hold(size)                           # what it has read
     async with memory.sending_file():
         ...
@@ -20,7 +22,7 @@ from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
 from context_node.admission.fair_queue import Flow, Lane
-from context_node.admission.scheduler import POLL_S, Admission
+from context_node.admission.scheduler import POLL_S, Admission, Admitted
 from context_node.config.settings import KIB
 
 FILE_BYTES = 384 * KIB
@@ -54,7 +56,7 @@ class StreamMemory:
         self._budget, admission = budget, budget.admission
         self._ticket = admission.queue.arrive((client, Lane.STREAMS), 0, admission.clock(), False)
         self.flow = self._ticket.flow
-        self._turns = f"files of {client}", Lane.STREAMS  # `flow` gets none while it holds much.
+        self._turns = f"streams of {client}", Lane.STREAMS  # `flow` gets none while it holds much.
         self._held_bytes = self._kept_bytes = 0
 
     def hold(self, size: int) -> None:
@@ -87,10 +89,17 @@ class StreamMemory:
         await self._wait("read", lambda: flow.held_bytes + 2 * needed <= budget.free_bytes)
         self.hold(self._held_bytes + size)
 
+    async def turn(self) -> Admitted:
+        """Wait for a turn in the fair queue. In a `with` block of the result, `next_slice` shares
+        the time of one client among all its streams."""
+        admitted = await self._budget.admission.admit(self._turns, is_new=False)
+        admitted.may_be_refused = False
+        return admitted
+
     @asynccontextmanager
     async def sending_file(self) -> AsyncIterator[None]:
-        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block. There,
-        `next_slice` shares the time of one client among all its streams."""
+        """Wait until the stream may hold `FILE_BYTES` more, and count them in the block, which
+        has a `turn`."""
         budget, senders = self._budget, self._budget.senders
 
         def fits() -> bool:
@@ -101,8 +110,7 @@ class StreamMemory:
         senders[self.flow] += 1
         self.hold(self._held_bytes + FILE_BYTES)
         try:
-            with await budget.admission.admit(self._turns, is_new=False) as admitted:
-                admitted.may_be_refused = False
+            with await self.turn():
                 yield
         finally:
             senders -= Counter([self.flow])

@@ -214,8 +214,8 @@ class _Source:
             if not await subscription.wait(timeout_s):
                 return None
             await self._memory.reserve(self._pull_bytes)
-        await asyncio.sleep(0)  # A replay to a fast client would never pause.
-        frame = await subscription.next(0)
+        with await self._memory.turn():  # Many streams may wake at once, and a replay never pauses.
+            frame = await subscription.next(0)
         self._memory.hold(subscription.held_bytes + COPIES * len(frame.data if frame else b""))
         return frame
 
