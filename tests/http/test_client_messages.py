@@ -5,9 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from context_node import formats
+from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.http.schema.bodies import MessageBody
-from context_node.http.schema.parsing import parse_message, text_message
+from context_node.http.schema.parsing import new_message, parse_message, read_message, text_message
 from support.nodes.http_api import http_api
 
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": '{"q":"x"}'}}
@@ -50,6 +52,14 @@ def test_a_role_and_a_text_mean_the_same_in_the_short_way(
         body = read(message)
         assert (body.role, body.parts) == (text.role, [{"type": "text", "text": text.content}])
         assert msgspec.structs.replace(body, role="", parts=[]) == MessageBody("", [])
+
+
+@pytest.mark.parametrize("format", formats.WITH_CONTENT)
+def test_they_mean_the_same_with_a_format(format: str) -> None:
+    data, limits = msgspec.Raw(b'{"role":"assistant","content":"Hi"}'), HttpLimits()
+    long_way = new_message(parse_message(data, format, "message"), "message", 0, limits)
+
+    assert read_message(data, format, "message", 0, limits) == long_way
 
 
 def test_the_stores_own_members_are_no_part_of_an_sdks_message() -> None:

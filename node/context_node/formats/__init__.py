@@ -15,6 +15,7 @@ Everything here is a function of its arguments: no I/O, clock or randomness.
 from context_node.formats.registry import (
     FORMATS,
     PARTS,
+    WITH_CONTENT,
     Incoming,
     as_it_came,
     has_source,
@@ -39,6 +40,7 @@ from context_node.messages.shapes import FormatError
 __all__ = [
     "FORMATS",
     "PARTS",
+    "WITH_CONTENT",
     "FormatError",
     "Incoming",
     "ProviderWindow",

@@ -84,7 +84,8 @@ DIALECTS: dict[str, Dialect] = {
 LISTS = {"openai-responses": "input", "gemini": "contents"}
 """Where the messages are in a body, if not in `messages`."""
 
-_WITH_CONTENT = ("openai", "anthropic", "ai-sdk-model", "openai-responses")
+WITH_CONTENT = ("openai", "anthropic", "ai-sdk-model", "openai-responses")
+"""The formats in which a role and a text in `content` are a message."""
 
 PARTS = "parts"
 """The store's own messages, which go in and out as they are."""
@@ -104,7 +105,7 @@ def read(message: Any, format: str | None = None) -> list[Incoming]:
 
 
 def _read(message: Any, format: str | None) -> Incoming:
-    if _is_plain(message) and format in (None, *_WITH_CONTENT):
+    if _is_plain(message) and format in (None, *WITH_CONTENT):
         text = {"type": "text", "text": message["content"]}
         return Incoming(message["role"], [text], {}, None, {"format": format or "openai"})
     if format is None:
@@ -169,6 +170,8 @@ def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
     source = message.get("source")
     if source is None or source["format"] == "ai-sdk":  # Its SDK sends only what it knows.
         return []
+    if len(source) == 1 and max(map(len, message["parts"]), default=0) <= 2:
+        return []  # Most messages are a plain text.
     found: list[tuple[int, Any, str]] = [(*each, "") for each in counted_members(message)]
     if source["format"] in ("openai", "openai-responses") and len(source) > 1:
         original = as_it_came(message)
@@ -209,15 +212,15 @@ def sent_original(format: str, model: str, message: Message) -> dict[str, Any] |
     """The message as it came, if that was in this format or in a shape that is the same in both.
     A request has no use for ids and metadata."""
     source = message.get("source")
-    is_bare = source is None or (len(source) == 1 and source["format"] in _WITH_CONTENT)
-    if is_bare and format in _WITH_CONTENT and _is_text(message):
+    is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
+    if is_bare and format in WITH_CONTENT and _is_text(message):
         return {"role": message["role"], "content": message["parts"][0]["text"]}
     if source is None:
         return None
     came_in = source["format"]
     if came_in == format:
         return as_it_came(message)
-    if came_in not in _WITH_CONTENT or format not in _WITH_CONTENT:
+    if came_in not in WITH_CONTENT or format not in WITH_CONTENT:
         return None
     # Gateways take `cache_control` in OpenAI's messages for these models.
     takes_marks = (
@@ -235,12 +238,12 @@ def shown_original(message: Message, format: str) -> dict[str, Any] | None:
     A history has its id and metadata too."""
     source = message.get("source")
     if source is None:
-        if format in _WITH_CONTENT and _is_text(message):
+        if format in WITH_CONTENT and _is_text(message):
             named = {name: message[name] for name in ("id", "metadata") if message.get(name)}
             return {"role": message["role"], "content": message["parts"][0]["text"], **named}
         return ai_sdk.shown_message(message) if format == "ai-sdk" else None
     came_in = source["format"]
-    if came_in != format and not (came_in in _WITH_CONTENT and format in _WITH_CONTENT):
+    if came_in != format and not (came_in in WITH_CONTENT and format in WITH_CONTENT):
         return None
     original = as_it_came(message)
     return original if came_in == format or _is_text_alone(original, came_in, format) else None

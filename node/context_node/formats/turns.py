@@ -402,7 +402,7 @@ class Seam(msgspec.Struct, array_like=True):
     @property
     def size_bytes(self) -> int:
         tallies = (self.calls, self.unanswered_calls, self.approvals, self.names)
-        return sum(each.size_bytes for each in tallies) + 300 * len(self.running_calls)
+        return sum([each.size_bytes for each in tallies]) + 300 * len(self.running_calls)
 
 
 def find_seams(messages: Sequence[Message], last: int) -> Iterator[int]:

@@ -214,7 +214,7 @@ def found_for(
         return Found(known, patched=store.patched_rows(context.ordinal, command.seq, command.seq))
     if context is None or (key is None and not ids):
         return NOTHING_FOUND
-    return Found(known, store.message_ids(context.ordinal, ids))
+    return Found(known, store.message_ids(context.ordinal, ids) if ids else {})
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:

@@ -217,20 +217,20 @@ class ShardState:
 
     def plan(self, context: Context, rules: Rules) -> Plan:
         """The plan for the context's window. Adopts a new generation of its policy."""
-        meta = context.meta
-        plan = context.plan
-        ref = meta.config.policy.ref
-        if (
-            plan is not None
-            and plan.items_max == rules.window_items_max
-            and (ref is None or self._generation(ref) == meta.window.policy_generation)
-        ):
+        if plan := self.kept_plan(context, rules.window_items_max):
             return plan
+        meta, ref = context.meta, context.meta.config.policy.ref
         if self.follows_newer_policy(context):
             adopt_preamble(meta, self.preamble(meta.config, context.preamble))
         meta.window.policy_generation = self._generation(ref) if ref is not None else 0
         context.plan = plan = self.live_plan(context, rules.window_items_max)
         return plan
+
+    def kept_plan(self, context: Context, items_max: int) -> Plan | None:
+        """The plan of the last command, if the next one will use it too."""
+        plan = context.plan
+        is_current = plan and plan.items_max == items_max and not self.follows_newer_policy(context)
+        return plan if is_current else None
 
     def live_plan(self, context: Context, items_max: int) -> Plan:
         """The plan that the next command will use. Changes nothing."""

@@ -408,10 +408,10 @@ def read_message(
 ) -> NewMessage:
     """Read and validate one message. `format` is the name of an SDK's format; None detects it.
     `field` is its path in the body, of `body_bytes`."""
-    if format is None and body_bytes <= limits.message_bytes_max:
-        text = text_message(data)
-        if text is not None:
-            return NewMessage(text.role, [{"type": "text", "text": text.content}])
+    is_small = body_bytes <= limits.message_bytes_max
+    if is_small and format in (None, *formats.WITH_CONTENT) and (text := text_message(data)):
+        source = {"format": format} if format else None
+        return NewMessage(text.role, [{"type": "text", "text": text.content}], source=source)
     return new_message(parse_message(data, format, field), field, body_bytes, limits)
 
 

@@ -493,11 +493,13 @@ class WindowReads(Operations):
 
 def present_view(replica: Replica, context: Context, items_max: int) -> WindowView:
     """The stored window."""
-    meta = replica.machine.live_meta(context)
+    machine = replica.machine
+    plan = machine.kept_plan(context, items_max)
+    meta = context.meta if plan else machine.live_meta(context)
     return WindowView(
         meta=meta,
-        preamble=replica.machine.preamble(meta.config, context.preamble),
-        plan=replica.machine.live_plan(context, items_max),
+        preamble=machine.preamble(meta.config, context.preamble),
+        plan=plan or machine.live_plan(context, items_max),
         window=context.window,
         stored=context.window,
         version=meta.version,
