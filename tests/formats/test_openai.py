@@ -95,6 +95,15 @@ def test_a_window_has_nothing_that_openai_does_not_know() -> None:
     }
 
 
+def test_an_image_keeps_the_detail_that_it_was_counted_with_in_both_apis() -> None:
+    item = {"type": "input_image", "image_url": "https://x.test/y.png", "detail": "low"}
+    for given, format, sent in ((item, "openai", IMAGE), (IMAGE, "openai-responses", item)):
+        window = write_window(stored([{"role": "user", "content": [given]}]), format)
+
+        (message,) = window.body.get("messages") or window.body["input"]
+        assert (message["content"], window.omitted) == ([sent], [])
+
+
 def test_an_image_in_a_result_follows_in_a_users_message() -> None:
     image = {"type": "base64", "media_type": "image/png", "data": "aGk="}
     messages = [

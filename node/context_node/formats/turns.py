@@ -204,6 +204,7 @@ _TRANSLATED = frozenset(
 _OPTIONS = ("providerOptions", "providerMetadata", "callProviderMetadata", "extras")
 _KEPT = {
     "anthropic": ("citations", "context", "title", "transformations", "caller", "toolset_name"),
+    "openai": ("detail",),
     "openai-responses": ("detail",),
     "ai-sdk-model": _OPTIONS,
 }

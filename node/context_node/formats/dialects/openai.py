@@ -27,6 +27,7 @@ from context_node.formats.turns import (
     unknown_members,
     without_nulls,
 )
+from context_node.messages.media import read_claims
 from context_node.messages.outputs import MEDIA_TEXT, text_and_media
 from context_node.messages.parts import CALL, REASONING, RESULT, TEXT, Piece
 from context_node.messages.shapes import (
@@ -45,6 +46,7 @@ from context_node.messages.shapes import (
 
 _REASONING_FIELDS = ("reasoning_content", "reasoning")
 _CONTENT_TYPES = frozenset({"text", "refusal", "image_url", "input_audio", "file"})
+_DETAILS = {"low": {"detail": "low"}, "high": {"detail": "high"}, "original": {"detail": "high"}}
 
 _OTHER_FORMATS = ("tool", "dynamic-tool", "mcp_call", "reasoning")
 """Beginnings of the types of parts that the store would take for calls, results or the member
@@ -352,7 +354,8 @@ def media_part(piece: Piece, rules: ModelRules) -> Part | None:
     if part["type"] in _CONTENT_TYPES and isinstance(part.get(part["type"]), dict):
         return {"type": part["type"], part["type"]: part[part["type"]]}
     if media.kind == "image" and media.data_url:
-        return {"type": "image_url", "image_url": {"url": media.data_url}}
+        detail = _DETAILS.get(read_claims(part, 0).detail, {})  # The image was counted with it.
+        return {"type": "image_url", "image_url": {"url": media.data_url, **detail}}
     if media.kind == "audio" and media.data:
         form = "mp3" if media.mime in ("audio/mpeg", "audio/mp3") else "wav"
         return {"type": "input_audio", "input_audio": {"data": media.data, "format": form}}

@@ -23,7 +23,7 @@ from context_node.formats.turns import (
     sole_original,
     without_nulls,
 )
-from context_node.messages.media import SPEECH_TYPES
+from context_node.messages.media import SPEECH_TYPES, read_claims
 from context_node.messages.outputs import contents
 from context_node.messages.parts import CALL, MEDIA, REASONING, TEXT, Piece, is_placeholder
 from context_node.messages.shapes import (
@@ -222,7 +222,7 @@ def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
         return {"type": "input_text", "text": piece.text}
     media = piece.media
     if media and media.kind == "image":
-        detail = piece.part.get("detail") or "auto"
+        detail = read_claims(piece.part, 0).detail or "auto"
         where = {"file_id": media.file_id} if media.file_id else {"image_url": media.data_url}
         return {"type": "input_image", "detail": detail, **where}
     if media and media.kind == "file":
