@@ -2,6 +2,7 @@
 the promises of the list in random lives."""
 
 import json
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -10,7 +11,12 @@ from context_node import tokens
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.shard.commands import AppendMessages, PutConfig
-from context_node.contexts.window.notes import SENTENCES_MAX, TEXT_CHARS_MAX, find_sentences
+from context_node.contexts.window.notes import (
+    SENTENCES_MAX,
+    TEXT_CHARS_MAX,
+    find_sentences,
+    note_weight,
+)
 from context_node.service.preparation import _recount, prepare_all
 from formats.replays.chat import Chat, Policy
 from support.contexts.window_messages import RULES
@@ -88,6 +94,14 @@ def test_a_sentence_of_several_lines_stays_whole_and_forges_no_line(text: str) -
 def test_s1_a_long_text_gives_few_sentences_and_none_that_is_cut() -> None:
     assert len(sentences("This is it. " * 100_000)) == SENTENCES_MAX
     assert sentences(" " * (TEXT_CHARS_MAX - 16) + "I can eat nuts only never.") == []
+
+
+def test_a_statement_weighs_more_than_a_question_or_than_short_words() -> None:
+    def weight(sentence: str) -> int:
+        return note_weight(sentence, "user", 4, Counter())
+
+    assert weight("Bergen stays cold.") > weight("Bergen stays cold?")
+    assert weight("Bergen stays cold.") > weight("So it is.")
 
 
 def test_a_fact_outlasts_small_talk_word_for_word() -> None:

@@ -28,6 +28,10 @@ SENTENCES_MAX = 100
 
 WORD_WEIGHT = 1 << 16
 """Of a word that no earlier message has. Weights are integers, so that replicas agree."""
+WORD_BYTES = 4
+"""A shorter word counts less: in most languages it is there for the grammar."""
+QUESTION_DIVISOR = 4
+"""A question says little about its speaker, however new its words are."""
 SENTENCE_TOKENS = 5
 """Added to the cost of each sentence, so that a few rare words do not beat a statement."""
 USER_WEIGHT = 1 << 20
@@ -47,6 +51,7 @@ _BREAK = re.compile(
 )
 """Between two sentences. In doubt they stay together, as behind `1.`, `e.g.`, `Prof.` or a line
 without a full stop: half a sentence may say the opposite."""
+_QUESTION_MARKS = "?", "\uff1f", "\u061f"
 _FENCE = re.compile("```|~~~")
 _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
 """A tag, or a special token of a chat template."""
@@ -80,7 +85,12 @@ def words_in(sentences: Iterable[str]) -> set[bytes]:
 def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) -> int:
     """How much a sentence is worth for each of its tokens: by its new words. `earlier` has, for
     each word, the number of earlier messages with it."""
-    novelty = sum([WORD_WEIGHT // (1 + earlier[word]) for word in words_in([sentence])])
+    novelty = sum(
+        WORD_WEIGHT * min(len(word), WORD_BYTES) // (WORD_BYTES * (1 + earlier[word]))
+        for word in words_in([sentence])
+    )
+    if sentence.endswith(_QUESTION_MARKS):
+        novelty //= QUESTION_DIVISOR
     return novelty // (tokens + SENTENCE_TOKENS) + USER_WEIGHT * (role == "user")
 
 
