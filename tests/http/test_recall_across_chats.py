@@ -125,6 +125,32 @@ async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_p
         assert response.status == 404
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("GET", "context", None),
+        ("POST", "messages", {"message": {"role": "assistant", "content": "Hm."}, "window": {}}),
+        ("POST", "compact", {"rebuild": True, "dry_run": True, "include_window": True}),
+    ],
+)
+async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
+    tmp_path: Path, method: str, path: str, body: Any
+) -> None:
+    key, keyring = create_key(tmp_path / "keys", "all").plain, KeyRing(tmp_path / "keys")
+    async with served(tmp_path / "node", keyring=keyring) as chats:
+        chats.api.session.headers["Authorization"] = f"Bearer {key}"
+        await chats.open("old", SECRET)
+        await chats.open("acme:new", QUESTION, recall={**NOTES, **RECALL})
+        assert SECRET in await chats.window("acme:new")
+
+        key = create_key(tmp_path / "keys", "acme", prefix="acme:").plain
+        keyring.reload()
+        chats.api.session.headers["Authorization"] = f"Bearer {key}"
+        shown = str(await chats.call(method, f"acme:new/{path}", body))
+
+        assert QUESTION in shown and SECRET not in shown
+
+
 async def test_notes_open_a_chat_and_stay_through_compactions_and_switches(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         await chats.open("old", f"Hello! {ALLERGY}")

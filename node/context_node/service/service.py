@@ -106,7 +106,9 @@ class Service:
         loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
         proposer = Proposer()
         self.tenants = Tenants()
-        self.withdrawals = Withdrawals(shards=shards, router=router, rules=rules, now_ms=now_ms)
+        self.withdrawals = Withdrawals(
+            shards=shards, router=router, tenants=self.tenants, rules=rules, now_ms=now_ms
+        )
         self.writes = Writes(
             withdrawals=self.withdrawals,
             shards=shards,
@@ -140,6 +142,7 @@ class Service:
             histories=histories,
             preparer=preparer,
             cache=parts.cache,
+            withdrawals=self.withdrawals,
             rules=rules,
         )
         self.reads = Reads(shards=shards, router=router, histories=histories)

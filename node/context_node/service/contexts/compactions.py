@@ -197,6 +197,7 @@ class Compactions(Operations):
         self, context_id: str, request: Compact, has_window: bool
     ) -> tuple[WindowChange, list[bytes]]:
         replica, command = await self._rewrite_command(context_id, request)
+        await self.writes.withdrawals.confine(replica, context_id)
         after, change = await replica.on_copy(context_id, partial(_tried, command))
         if not has_window:
             return change, []

@@ -9,7 +9,7 @@ have some. The leader of the context's shard repeats that until all shards have 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -23,13 +23,15 @@ from context_node.contexts.shard.commands import (
     Rules,
     WithdrawQuotes,
 )
-from context_node.contexts.shard.context import read_record
+from context_node.contexts.shard.context import Context, read_record
 from context_node.contexts.shard.list_filter import ListFilter
 from context_node.contexts.shard.sharing import RecallScope, Withdrawal
-from context_node.contexts.window.extents import shared_blocks
+from context_node.contexts.window.extents import Extent, shared_blocks
 from context_node.replication.replica import Replica
+from context_node.service.lookups import require_context
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, write
+from context_node.service.search.scopes import Tenants
 from context_node.storage.errors import StorageError
 
 FINISH_S = 2.0
@@ -47,6 +49,7 @@ LEFT = (
 class Withdrawals(Operations):
     """The operations that carry out a `Withdrawal`."""
 
+    tenants: Tenants
     rules: Rules
     now_ms: Callable[[], int]
 
@@ -68,6 +71,22 @@ class Withdrawals(Operations):
                 await self._finish(replica, own)
         except ApiError as error:
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
+
+    async def confine(self, replica: Replica, context_id: str) -> Context:
+        """The context, without quotes of another tenant (S6): a key with a prefix may be newer than
+        they are. Call it before a window is shown. Raises `ContextNotFound`."""
+        while (context := require_context(replica, context_id)).meta.sharing.received_in:
+            own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
+            if not (foreign := [each for each in quoted if self.tenants.of(each) != own]):
+                break
+            await self.withdraw_in_context(context_id, foreign)
+            await replica.read_barrier()
+        return context
+
+    @write(On.SHARD_LEADER)
+    async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
+        """Remove the quotes of these sources from one context."""
+        await self._withdraw(self.shards.replica_for(context_id), context_id, set(sources))
 
     async def keep_finishing(self) -> None:
         """Finish the withdrawals of the shards that this node leads. Runs until cancelled."""
@@ -108,8 +127,11 @@ class Withdrawals(Operations):
         else:
             row = replica.store.context_by_id(context_id)
             extents = [] if row is None else read_record(row.record).window.extents
-        quoted = {source for block in shared_blocks(extents) for source, _ in block.sources}
-        if sources := tuple(sorted(quoted & gone)):
+        if sources := tuple(sorted(_quoted(extents) & gone)):
             command = WithdrawQuotes(context_id, self.now_ms(), self.rules, sources)
             with suppress(ContextNotFound):
                 accepted(await replica.propose(command))
+
+
+def _quoted(extents: Iterable[Extent]) -> set[str]:
+    return {source for block in shared_blocks(extents) for source, _ in block.sources}

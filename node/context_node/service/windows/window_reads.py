@@ -58,6 +58,7 @@ from context_node.contexts.window.window import Window
 from context_node.formats.acceptance import model_named, plain_name
 from context_node.messages.rewrites import Rewrite
 from context_node.replication.replica import Replica
+from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,
@@ -317,6 +318,7 @@ class WindowReads(Operations):
     histories: HistoryReader
     preparer: MessagePreparer
     cache: WindowCache
+    withdrawals: Withdrawals
     rules: Rules
 
     @read(On.SHARD_REPLICA)
@@ -340,8 +342,9 @@ class WindowReads(Operations):
             rendered = RenderedWindow(context_id, variant, cache.checkpoints)
             entry = Entry(replica.shard, context_id, rendered)
         try:
+            context = await self.withdrawals.confine(replica, context_id)
             # Before the lock: a read that waits for the lock may hold the memory.
-            if size := _whole_window_bytes(entry, require_context(replica, context_id), request):
+            if size := _whole_window_bytes(entry, context, request):
                 await reserve_memory(size)
             # Reads that wait here find the window rendered.
             async with entry.lock:
