@@ -48,6 +48,8 @@ class Admission:
         self.clock = clock
         self._waiters: dict[Ticket, asyncio.Future[bool]] = {}
         """The result is True for a call, and False for a refusal."""
+        self._siblings: dict[Ticket, asyncio.Event] = {}
+        """Wakes the other tasks of a request with the one that waits in the queue."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
@@ -82,13 +84,12 @@ class Admission:
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait until a request that has started may run."""
-        if self.queue.try_run(ticket, self.clock()):
-            self._schedule_turn()
-        elif ticket in self._waiters:
-            await asyncio.sleep(0)  # Another task of the request is in the queue.
-        else:
-            await self._wait(ticket)
+        """Wait until a request that has started may run. Its tasks share its slices."""
+        while not self.queue.try_run(ticket, self.clock()):
+            if ticket not in self._waiters:
+                return await self._wait(ticket)
+            await self._siblings.setdefault(ticket, asyncio.Event()).wait()
+        self._schedule_turn()
 
     @asynccontextmanager
     async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
@@ -126,11 +127,16 @@ class Admission:
             raise
         finally:
             self._waiters.pop(ticket, None)
+            self._wake_siblings(ticket)
         self.refused += 1
         raise Overloaded(
             "The node is overloaded, and nothing was written; retry after the given time.",
             retry_after_s=self.queue.retry_after_s(ticket, self.clock()),
         )
+
+    def _wake_siblings(self, ticket: Ticket) -> None:
+        if self._siblings and (event := self._siblings.pop(ticket, None)):
+            event.set()
 
     def _released(self) -> None:
         if self._waiters:
@@ -148,6 +154,7 @@ class Admission:
             for ticket in tickets:
                 if not (waiter := self._waiters[ticket]).done():
                     waiter.set_result(is_called)
+                    self._wake_siblings(ticket)
         if self.queue.is_busy:
             self._schedule_turn()  # It runs right after the called requests, and so times them.
         elif self._waiters and self._poll is None:

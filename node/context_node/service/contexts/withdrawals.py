@@ -99,8 +99,11 @@ class Withdrawals(Operations):
                         await self._finish(replica, some)
 
     async def _finish(self, replica: Replica, due: dict[int, Withdrawal]) -> None:
-        shards = range(self.shards.count)
-        await gather_all(self.withdraw_in_shard(shard, [*due.values()]) for shard in shards)
+        async def ask(shard: int) -> None:
+            await next_slice()
+            await self.withdraw_in_shard(shard, [*due.values()])
+
+        await gather_all(map(ask, range(self.shards.count)))
         with suppress(ApiError):  # A repeat does no harm.
             await replica.propose(EndWithdrawals(self.now_ms(), tuple(due)))
 
@@ -109,6 +112,7 @@ class Withdrawals(Operations):
         """Remove the quotes from the contexts of one shard."""
         replica = self.shards.replica(shard)
         accepted(await replica.propose(BeginWithdrawal(self.now_ms())))
+        await next_slice()
         sources: defaultdict[RecallScope, set[str]] = defaultdict(set)
         for each in withdrawals:
             for scope in each.scopes:
@@ -122,6 +126,7 @@ class Withdrawals(Operations):
                 await next_slice()
 
     async def _withdraw(self, replica: Replica, context_id: str, gone: set[str]) -> None:
+        await next_slice()
         if (context := replica.machine.contexts.get(context_id)) is not None:
             extents = context.window_extents()
         else:
