@@ -76,6 +76,22 @@ async def test_tasks_of_one_request_may_all_work_in_slices() -> None:
     assert len(work.steps) == 15
 
 
+async def test_a_request_with_many_tasks_holds_no_other_client_up() -> None:
+    work = Work()
+
+    async def part() -> None:
+        await next_slice()
+        work.steps.append("part")
+
+    with await work.admission.admit(("app", Lane.READS)):
+        parts = [asyncio.create_task(part()) for _ in range(30)]
+        await asyncio.sleep(0)
+        parts.pop(1).cancel()  # It is the one that waits in the queue.
+        await asyncio.gather(work.start("light"), *parts)
+
+    assert work.steps.index("light") <= 3 and len(work.steps) == 30
+
+
 async def test_a_task_that_outlives_its_request_calls_other_nodes_for_no_client() -> None:
     async def caller() -> object:
         return next_caller()
