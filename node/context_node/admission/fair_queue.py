@@ -185,17 +185,16 @@ class FairQueue:
         return True
 
     def try_overtake(self, ticket: Ticket, now_s: float) -> bool:
-        """Let a request start that has just arrived and could not run, if turns are long and its
-        flow would be called first anyway."""
+        """Let a request start that has just arrived and could not run, if turns are long and it
+        is the only one of its flow."""
         flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
         is_long = self._had_long_turn or (self._running is not None and is_overdue)
-        is_light = flow.tickets == 1 and flow.spent_s <= self._floor_s
         is_small = ticket.is_new and ticket.body_bytes <= REQUEST_BYTES
         has_room = self._overtakers < OVERTAKERS_MAX and self._fits(ticket)
-        if not (is_long and is_light and is_small and has_room):
+        if not (is_long and flow.tickets == 1 and is_small and has_room):
             return False
         self._overtakers += 1
-        flow.spent_s = self._floor_s + SLICE_S
+        flow.spent_s = max(flow.spent_s, self._floor_s) + SLICE_S
         ticket.is_new = False
         self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
         return True
@@ -289,7 +288,7 @@ class FairQueue:
         is_resting = self._rest_turns > 0
         if is_resting:
             self._rest_turns -= 1
-            flows = [flow for flow in flows if flow.spent_s <= self._floor_s]
+            flows = [flow for flow in flows if self._is_light(flow)]
         called = list(islice(chain.from_iterable(map(self._ready, flows)), self._calls))
         self.is_busy = self._is_contended = is_resting or bool(called or refused)
         return called, refused
@@ -311,6 +310,12 @@ class FairQueue:
             self._flows_max = 2 * len(self._flows) + IDLE_FLOWS_MAX
         flow = self._flows[id] = Flow()
         return flow
+
+    def _is_light(self, flow: Flow) -> bool:
+        """A flow is charged with the rest of the turn in which it runs last. In long turns that is
+        mostly work for other nodes, so there a lone new request counts as light too."""
+        is_lone = self._had_long_turn and flow.tickets == 1 and bool(flow.new)
+        return is_lone or flow.spent_s <= self._floor_s
 
     def _may_start(self, ticket: Ticket) -> bool:
         flow = ticket.flow
