@@ -39,6 +39,8 @@ logger = logging.getLogger("contextstore.transport")
 
 TURN_BYTES = 1 << 20
 """Bytes after which a turn of the event loop stops writing; other frames wait for the next turn."""
+READ_BYTES = 2 * TURN_BYTES
+"""Bytes after which reading pauses for a turn. uvloop would read 8 MB from each socket in one."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -93,6 +95,8 @@ class PeerConnection(asyncio.Protocol):
         self._flushing: asyncio.Handle | None = None
         self._is_paused = False
         self._has_heard = False
+        self._read_bytes = 0
+        """Since reading last paused."""
         # Counts ticks instead of time: after a stall of this process, the peer would seem to have
         # been silent.
         self._tick_s = limits.keepalive_s / 2
@@ -221,6 +225,11 @@ class PeerConnection(asyncio.Protocol):
         self._counters.bytes_in += len(data)
         self._has_heard = True
         self._unheard_ticks = 0
+        self._read_bytes += len(data)
+        if self._read_bytes >= READ_BYTES:
+            self._read_bytes = 0
+            self._transport.pause_reading()
+            self._loop.call_soon(self._resume_reading)
         if self._reader is None:
             data = self._continue_handshake(data)
         if self._reader is None or not data:
@@ -246,6 +255,10 @@ class PeerConnection(asyncio.Protocol):
                 }
             )
             self.close("a message could not be handled")
+
+    def _resume_reading(self) -> None:
+        if not self.is_closed:
+            self._transport.resume_reading()
 
     def _continue_handshake(self, data: bytes) -> bytes:
         """Process handshake data. Returns the bytes after the handshake."""
