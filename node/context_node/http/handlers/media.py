@@ -207,7 +207,7 @@ async def window_with_files(
 ) -> web.Response:
     """As `Call.respond_in_pieces`, for a window that may have stubs with these keys. A patch often
     has none. Raises as `inline_response`."""
-    if not any(inline_bytes(piece, keys) for piece in pieces):
+    if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
     return await inline_response(call, [(context_id, piece) for piece in pieces], keys)
 

@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import web
 
 from context_node import formats
-from context_node.admission.scheduler import in_thread
+from context_node.admission.scheduler import in_thread, next_slice
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy, TakeRanges
 from context_node.contexts.api.views import NamedPolicyView, PolicyPreview, TakenRange
@@ -132,11 +132,14 @@ async def preview_policy(call: Call) -> web.Response:
     messages = await upload.read_messages(body.messages or (), None, "messages", limits)
     operation = PreviewPolicy(settings, messages, body.include_window is True, body.format)
     preview = await call.service.compactions.preview_policy(body.context or "", operation)
+    await next_slice()  # Each of these steps goes over two whole windows.
     before, after = with_window(preview.before), with_window(preview.after)
     json = msgspec.json.encode(msgspec.structs.replace(preview, before=before, after=after))
     if upload.contents or body.format:
         return call.respond(await in_thread(upload.with_contents, json))
+    await next_slice()
     keys = window_keys(preview.before) | window_keys(preview.after)
+    await next_slice()
     return await media_response(call, body.context or "", json, keys)
 
 

@@ -273,6 +273,8 @@ class Compactions(Operations):
             size += sum(len(row.body) for row in found)
             end = ranges[0][0]
             await next_slice()
+        while size > REPLAYED_BYTES_MAX and len(rows) > 1:
+            size -= len(rows.pop(0).body)
         return await in_slices(
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows
