@@ -332,3 +332,11 @@ def test_a_window_that_was_sent_back_leaves_before_newer_turns() -> None:
         assert None not in seqs or seqs[2 - last_seq :] == list(range(3, last_seq + 1))
         assert len(seqs) % 2 == 0
     assert None not in seqs
+
+
+def test_the_window_of_a_version_counts_for_the_next_flush(shard: StoredShard) -> None:
+    shard.flush()
+    shard.rewrite(assistant(7), covers=(2, 5))
+
+    changes = shard.machine.changes
+    assert changes.pending_bytes == len(changes.rewrites[0][2]) > 0

@@ -404,7 +404,7 @@ def _erase_past(
         if extents != old.extents:
             ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
             new = replace(old, extents=extents, uncovered=tuple(ranges))
-            state.changes.rewrites.append((context.ordinal, version, encode_rewrite(new)))
+            state.changes.add_rewrite(context, version, encode_rewrite(new))
     was_patched = rows.patched(context.ordinal, scope.seq) is not None
     for key, result in rows.keys(context.ordinal):
         if _had_text(result, scope, versions, was_patched=was_patched):

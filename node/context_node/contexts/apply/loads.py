@@ -186,8 +186,8 @@ def _finish_restored(
     meta, event = context.meta, None
     for opened in meta.opened:
         opened.is_recorded = True
-    state.changes.rewrites.append((context.ordinal, 0, restored_record(context)))
-    state.changes.rewrites.append((context.ordinal, meta.version, rewrite_record(context)))
+    state.changes.add_rewrite(context, 0, restored_record(context))
+    state.changes.add_rewrite(context, meta.version, rewrite_record(context))
     state.retention = held(state.retention, command.at_ms)
     if command.completion.is_rebuilt:
         _rebuild(state, context, command.rules, rows)

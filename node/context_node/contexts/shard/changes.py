@@ -139,6 +139,11 @@ class Changes:
         self.pending_bytes += len(row[1]) + len(row[2])
         context.tail.append(row)
 
+    def add_rewrite(self, context: Context, version: int, record: bytes) -> None:
+        """Store the window of a version. It has the whole text of a replacement."""
+        self.rewrites.append((context.ordinal, version, record))
+        self.pending_bytes += len(record)
+
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Store a chunk of a content, unless the database has it."""
         self.files.chunks[digest, number] = data

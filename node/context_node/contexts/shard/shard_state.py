@@ -372,7 +372,7 @@ class ShardState:
             opened.is_recorded = True
         record = rewrite_record(context, why, base_version)
         context.meta.history.size_bytes += len(record)
-        self.changes.rewrites.append((context.ordinal, context.meta.version, record))
+        self.changes.add_rewrite(context, context.meta.version, record)
 
     def expires_at_ms(self, meta: ContextMeta) -> int | None:
         """When a context is purged unless it gets a write; None if never."""
