@@ -53,3 +53,16 @@ async def test_a_replay_that_takes_too_long_ends(
             refused = await api.call("POST", path, {"messages": messages})
             assert (refused.status, refused.error) == (503, "overloaded")
         assert (await api.call("POST", path, {"messages": calls[:2]})).status == 200
+
+
+async def test_a_replay_has_only_the_newest_messages_that_fit_its_size(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compactions, "REPLAYED_BYTES_MAX", 3_900)
+    messages = [{"role": "user", "content": "word " * 200}] * 10
+    async with node_api(tmp_path) as api:
+        await api.call("POST", "/v1/contexts/c/messages?create=true", {"messages": messages})
+
+        preview = (await api.call("POST", "/v1/policies/preview", {"context": "c"})).json
+
+        assert (preview["from_seq"], preview["last_seq"]) == (8, 10)
