@@ -11,8 +11,8 @@ import pytest
 from context_node.contexts.api.errors import Unavailable
 from context_node.replication.shards import shard_for
 from context_node.security.api_keys import KeyRing, create_key
-from context_node.service.contexts import withdrawals
 from context_node.service.search import other_contexts
+from context_node.service.windows import withdrawals
 from support.nodes.backed_up_nodes import in_memory
 from support.nodes.clusters import until
 from support.nodes.http_api import Api, http_api

@@ -1,6 +1,7 @@
 """Finds contexts and messages, and describes a context and its model as responses show them."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -274,3 +275,14 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
         config=msgspec.json.decode(spec.config),
         recall=spec.recall or UNSET,
     )
+
+
+class Tenants:
+    """Tells the tenant of a context by its id. There is only one until `use`."""
+
+    def __init__(self) -> None:
+        self.of: Callable[[str], str] = lambda _: ""
+
+    def use(self, tenant_of: Callable[[str], str]) -> None:
+        """Follow the prefixes of the node's API keys."""
+        self.of = tenant_of

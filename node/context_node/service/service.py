@@ -15,10 +15,10 @@ from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas, OpenRevisions
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
-from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
+from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
@@ -29,7 +29,6 @@ from context_node.service.reads.reads import Reads
 from context_node.service.routing import OperationRouter, Proposer
 from context_node.service.search.other_contexts import OtherContexts
 from context_node.service.search.recalls import RecallCounts, Recaller
-from context_node.service.search.scopes import Tenants
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
@@ -38,6 +37,7 @@ from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_reads import WindowCache, WindowReads
+from context_node.service.windows.withdrawals import Withdrawals
 from context_node.storage.disk import Worker
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """Notes that a context shares quotes with others, and takes them back.
 
 Invariant: the command that takes something from a marked context also puts a `Withdrawal` into the
-state of its shard, so no failure loses it. `service/contexts/withdrawals.py` carries it out.
+state of its shard, so no failure loses it. `service/windows/withdrawals.py` carries it out.
 """
 
 from msgspec.structs import replace

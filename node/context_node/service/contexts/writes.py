@@ -73,7 +73,6 @@ from context_node.contexts.window.ranges import merged
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import reported_extra
-from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.history import patched_rows
 from context_node.service.lookups import (
     describe_context,
@@ -94,6 +93,7 @@ from context_node.service.preparation import (
 )
 from context_node.service.routing import On, Operations, Proposer, write
 from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.withdrawals import Withdrawals
 from context_node.tokens import find_rates
 
 GENERATED_ID_BYTES = 30

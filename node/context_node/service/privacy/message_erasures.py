@@ -55,12 +55,12 @@ from context_node.replication.command_needs import AppliedRows
 from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
-from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
 from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, Proposer, read, write
 from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.withdrawals import Withdrawals
 from context_node.storage.errors import StorageError
 
 FORKS_PER_SLICE = 100

@@ -4,25 +4,13 @@ Invariant: a scope has the contexts of one tenant (S6), whatever their metadata 
 key asks.
 """
 
-from collections.abc import Callable
-
 import msgspec
 
 from context_node.contexts.api.searches import SearchContexts
 from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta
 from context_node.contexts.shard.policies import Policy, recall_for
 from context_node.contexts.shard.sharing import RecallScope, scope_value
-
-
-class Tenants:
-    """Tells the tenant of a context by its id. There is only one until `use`."""
-
-    def __init__(self) -> None:
-        self.of: Callable[[str], str] = lambda _: ""
-
-    def use(self, tenant_of: Callable[[str], str]) -> None:
-        """Follow the prefixes of the node's API keys."""
-        self.of = tenant_of
+from context_node.service.lookups import Tenants
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):

@@ -48,12 +48,12 @@ from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
 from context_node.search.words import iter_stems, query_terms
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_context, require_context, same_context
+from context_node.service.lookups import Tenants, find_context, require_context, same_context
 from context_node.service.positions import find_positions
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import shown_branch
 from context_node.service.routing import On, Operations, read
-from context_node.service.search.scopes import Peers, Tenants, peers_of
+from context_node.service.search.scopes import Peers, peers_of
 from context_node.service.search.searcher import (
     ROWS_PER_WORD_MAX,
     Searched,

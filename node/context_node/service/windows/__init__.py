@@ -1,1 +1,2 @@
-"""Reads and renders windows, present and past, and loads old messages back into a window."""
+"""Reads and renders windows, present and past, loads old messages back into them, and withdraws
+their quotes of other contexts."""

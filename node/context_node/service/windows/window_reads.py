@@ -58,7 +58,6 @@ from context_node.contexts.window.window import Window
 from context_node.formats.acceptance import model_named, plain_name
 from context_node.messages.rewrites import Rewrite
 from context_node.replication.replica import Replica
-from context_node.service.contexts.withdrawals import Withdrawals
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,
@@ -71,6 +70,7 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoints, read_call_ids
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
+from context_node.service.windows.withdrawals import Withdrawals
 
 FITTED_HERE_MAX = 500
 """Larger windows are fitted to another budget in a thread: it takes up to 0.3 s."""
@@ -342,7 +342,8 @@ class WindowReads(Operations):
             rendered = RenderedWindow(context_id, variant, cache.checkpoints)
             entry = Entry(replica.shard, context_id, rendered)
         try:
-            context = await self.withdrawals.confine(replica, context_id)
+            if (context := require_context(replica, context_id)).meta.sharing.received_in:
+                context = await self.withdrawals.confine(replica, context_id)
             # Before the lock: a read that waits for the lock may hold the memory.
             if size := _whole_window_bytes(entry, context, request):
                 await reserve_memory(size)

@@ -28,10 +28,9 @@ from context_node.contexts.shard.list_filter import ListFilter
 from context_node.contexts.shard.sharing import RecallScope, Withdrawal
 from context_node.contexts.window.extents import Extent, shared_blocks
 from context_node.replication.replica import Replica
-from context_node.service.lookups import require_context
+from context_node.service.lookups import Tenants, require_context
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, write
-from context_node.service.search.scopes import Tenants
 from context_node.storage.errors import StorageError
 
 FINISH_S = 2.0
