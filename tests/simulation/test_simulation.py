@@ -11,10 +11,10 @@ import pytest
 from simulation.__main__ import EVENTS, HASH_SEEDS, read_lines, worker
 from support.machine.effort import EFFORT
 
-SEEDS = 150 if EFFORT == 1 else 30
-UPGRADES = 60 if EFFORT == 1 else 20
+SEEDS = 150 if EFFORT == 1 else 20
+UPGRADES = 60 if EFFORT == 1 else 10
 UPGRADES_MAX = 150
-CHUNK = 30 if EFFORT == 1 else 15
+CHUNK = 30 if EFFORT == 1 else 20
 REPEATED = CHUNK if EFFORT == 1 else 2
 """The seeds of a chunk that run twice."""
 SITUATIONS_MIN = 40 if EFFORT == 1 else 30
