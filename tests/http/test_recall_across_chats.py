@@ -130,7 +130,16 @@ async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_p
     [
         ("GET", "context", None),
         ("POST", "messages", {"message": {"role": "assistant", "content": "Hm."}, "window": {}}),
-        ("POST", "compact", {"rebuild": True, "dry_run": True, "include_window": True}),
+        (
+            "POST",
+            "compact",
+            {
+                "replacement": [{"role": "assistant", "content": "Hm."}],
+                "covers": [2, 2],
+                "dry_run": True,
+                "include_window": True,
+            },
+        ),
     ],
 )
 async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
@@ -141,6 +150,7 @@ async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
         chats.api.session.headers["Authorization"] = f"Bearer {key}"
         await chats.open("old", SECRET)
         await chats.open("acme:new", QUESTION, recall={**NOTES, **RECALL})
+        await chats.say("acme:new", "Let me see.", "assistant")
         assert SECRET in await chats.window("acme:new")
 
         key = create_key(tmp_path / "keys", "acme", prefix="acme:").plain
