@@ -191,3 +191,28 @@ async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path
             window = await one.ask("GET", "/contexts/chat/context")
     assert [message["parts"][0]["text"] for message in window["messages"]][1:] == texts[:3]
     assert len(tape.entries[0][max(tape.entries[0])][3]) < 1_000
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_s1_no_turn_of_the_event_loop_applies_two_large_batches(
+    tmp_path: Path, shards: int
+) -> None:
+    size, names = replica.APPENDED_MAX + 1, [f"chat-{number}" for number in range(4)]
+    async with served(tmp_path, shards=shards) as one:
+        for name in names:
+            await one.chat(name, token_budget=40_000)
+        held = {name: one.node.node.shards.replica_for(name) for name in names}
+        disk = threading.Event()  # All entries are then committed at once.
+        job = asyncio.create_task(one.node.engine.log_job(lambda _: disk.wait()))
+        appends = asyncio.gather(*[append(one.node.service, at, *["Hi"] * size) for at in names])
+        try:
+            await until(lambda: sum(at.in_flight for at in {*held.values()}) == 4, "the proposals")
+        finally:
+            disk.set()
+        totals = {0}
+        while not appends.done():
+            await asyncio.sleep(0)
+            totals.add(sum(held[at].machine.contexts[at].meta.last_seq for at in names))
+        await asyncio.gather(job, appends)
+
+    assert sorted(totals) == [number * size for number in range(5)]

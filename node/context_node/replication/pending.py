@@ -303,8 +303,9 @@ def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
 
 
 class ApplyPace:
-    """Makes a node pause after each entry that has read a whole window, so that many of them take
-    neither the event loop nor the memory (S1). Only the appends of other shards go on then."""
+    """Makes a node pause after each entry that has read a whole window, and after many appended
+    messages, so that a series of them takes neither the event loop nor the memory (S1). Only the
+    small appends of other shards go on then."""
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
     """A request takes several turns of the event loop, so a large window gets the long pause."""

@@ -106,6 +106,9 @@ DEFER_S = 0.002
 LOADED_BYTES_MAX = 1 << 20
 """Size of the messages that entries may load in a row before other work has its turn."""
 
+APPENDED_MAX = 400
+"""Number of messages that entries may append in a row. Each takes about 50 µs."""
+
 BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
 """Number of entries at which a follower applies them before its next tick, and the size of one."""
 
@@ -213,6 +216,8 @@ class Replica:
         self._pace = pace
         self._loaded_bytes = 0
         """Size of the messages that were read for windows since `apply` began."""
+        self._appended = 0
+        """Number of the messages that were appended since then."""
         self._on_work = on_work
         self._on_event = on_event
         self._on_storage_error = on_storage_error
@@ -380,7 +385,7 @@ class Replica:
         if may_batch:
             self.deferred = committed
             return
-        self._loaded_bytes = 0
+        self._loaded_bytes = self._appended = 0
         for position, (index, term, kind, data) in enumerate(committed):
             proposal = self._proposals.at(index)
             if kind != EntryKind.NORMAL:
@@ -452,14 +457,15 @@ class Replica:
         elif type(command) is Compare:
             self._compared = command.mark
         is_long = copied is not None or self._loaded_bytes > LOADED_BYTES_MAX
-        if reads_rows or is_long:
-            if self._pace is not None:
-                self._pace.pause(self.shard, is_long=is_long)
+        self._appended += len(command.messages) if type(command) is AppendMessages else 0
+        needs_rest = is_long or self._appended > APPENDED_MAX
+        if self._pace is not None and (reads_rows or needs_rest):
+            self._pace.pause(self.shard, is_long=needs_rest)
+        if reads_rows or (is_long and not (self.storing.locked() or self._flush_work())):
             # Readers take earlier messages and windows from the database. And only a window that
             # is stored can leave memory.
-            if reads_rows or not (self.storing.locked() or self._flush_work()):
-                self.applied_index, self.applied_term = index, term
-                self.flush()
+            self.applied_index, self.applied_term = index, term
+            self.flush()
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
         return True
@@ -468,7 +474,8 @@ class Replica:
         """Begins `_applying` if the command would hold the event loop."""
         if self._pace is not None:
             after = self._pace.pauses_after
-            if after is not None and (after == self.shard or type(command) is not AppendMessages):
+            is_small = type(command) is AppendMessages and len(command.messages) <= APPENDED_MAX
+            if after is not None and (after == self.shard or not is_small):
                 return True
             if self._applying is None and (work := self._long_work(index, command, reads_rows)):
                 # It is no part of the request in whose callback the entry was committed.
