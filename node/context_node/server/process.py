@@ -39,6 +39,7 @@ from context_node.compactors.runner import Compactors
 from context_node.config.settings import Settings
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.requests import ListContexts
+from context_node.formats.acceptance import find_rules
 from context_node.health.services import OutsideService
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
@@ -202,6 +203,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     )
     try:
         with explained_start_errors(settings):
+            find_rules("openai", "any")  # The first call reads the table of models, for 0.1 s.
             if node.cluster is not None:
                 # At the first write, loading the vocabulary would slow all other requests, just
                 # when the node has received leaderships. A single node can wait until it is used.
