@@ -14,7 +14,7 @@ from context_node.security.api_keys import KeyRing, create_key
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
 from support.nodes.backed_up_nodes import in_memory
-from support.nodes.clusters import until
+from support.nodes.clusters import TestCluster, until
 from support.nodes.http_api import Api, http_api
 from support.nodes.restored_nodes import back_up, restore
 from support.nodes.running_nodes import NodeLife, life
@@ -161,6 +161,30 @@ async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
         assert QUESTION in shown and SECRET not in shown
 
 
+async def test_s6_a_follower_shows_no_earlier_quote_of_a_later_tenant(tmp_path: Path) -> None:
+    cluster = TestCluster(tmp_path, shards=1)
+    try:
+        await cluster.start(3)
+        leader = await cluster.leader(0)
+        follower = next(node for node in cluster.nodes if node is not leader)
+        async with http_api(follower.service) as api:
+            chats = Chats(follower, api)
+            await chats.open("old", SECRET)
+            await chats.open("acme:new", recall=RECALL)
+
+            async def has_quote() -> bool:  # A search that is late recalls nothing.
+                await chats.say("acme:new", QUESTION)
+                return SECRET in await chats.window("acme:new")
+
+            await until(has_quote)
+            follower.service.tenants.use(lambda name: "acme:" * name.startswith("acme:"))
+            shown = await chats.window("acme:new")
+
+        assert QUESTION in shown and SECRET not in shown
+    finally:
+        await cluster.stop()
+
+
 async def test_notes_open_a_chat_and_stay_through_compactions_and_switches(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         await chats.open("old", f"Hello! {ALLERGY}")
@@ -265,11 +289,21 @@ async def test_h8_a_withdrawal_survives_a_missing_shard_and_a_restart(
         assert SECRET in await chats.window("new")
 
     monkeypatch.setattr(withdrawals, "FINISH_S", 0.01)
+    withdraw, running, most = withdrawals.Withdrawals.withdraw_in_shard, set[int](), set[int]()
+
+    async def counted(group: Any, shard: int, due: Any) -> None:
+        running.add(shard)
+        most.add(len(running))
+        await withdraw(group, shard, due)
+        running.remove(shard)
+
+    monkeypatch.setattr(withdrawals.Withdrawals, "withdraw_in_shard", counted)
     async with served(tmp_path) as chats:
         await until(
             lambda: asyncio.sleep(0, not any(at.machine.withdrawals for at in chats.node.replicas))
         )
         assert await chats.window("new") == QUESTION
+    assert max(most) <= withdrawals.SHARDS_AT_ONCE < 3
 
 
 async def test_a_late_shard_is_left_out_until_it_answers_a_probe(

@@ -36,6 +36,9 @@ from context_node.storage.errors import StorageError
 FINISH_S = 2.0
 """Time between two attempts for the withdrawals that no request waits for."""
 
+SHARDS_AT_ONCE = 2
+"""For these attempts. Unlike a request's calls, theirs do not wait in the fair queue."""
+
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
 LEFT = (
@@ -67,7 +70,7 @@ class Withdrawals(Operations):
         due = replica.machine.withdrawals.items()
         try:
             if own := {index: each for index, each in due if each.context_id in context_ids}:
-                await self._finish(replica, own)
+                await self._finish(replica, own, self.shards.count)
         except ApiError as error:
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
@@ -95,12 +98,15 @@ class Withdrawals(Operations):
                 due = iter(list(replica.machine.withdrawals.items()))
                 while replica.leads and (some := dict(islice(due, WITHDRAWALS_AT_ONCE))):
                     with suppress(ApiError, StorageError):  # The next round or leader repeats it.
-                        await self._finish(replica, some)
+                        await self._finish(replica, some, SHARDS_AT_ONCE)
 
-    async def _finish(self, replica: Replica, due: dict[int, Withdrawal]) -> None:
+    async def _finish(self, replica: Replica, due: dict[int, Withdrawal], at_once: int) -> None:
+        turn = asyncio.Semaphore(at_once)
+
         async def ask(shard: int) -> None:
-            await next_slice()
-            await self.withdraw_in_shard(shard, [*due.values()])
+            async with turn:
+                await next_slice()
+                await self.withdraw_in_shard(shard, [*due.values()])
 
         await gather_all(map(ask, range(self.shards.count)))
         with suppress(ApiError):  # A repeat does no harm.
