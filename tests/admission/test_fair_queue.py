@@ -239,6 +239,21 @@ def test_a_flow_that_was_charged_with_a_long_turn_still_passes_the_queue() -> No
     assert queue.try_overtake(queue.arrive(("light", Lane.READS), 0, 0.2), 0.2)
 
 
+def test_a_flow_that_was_charged_with_a_long_turn_is_called_while_the_queue_rests() -> None:
+    queue = FairQueue(LIMITS)
+    first = queue.arrive(("light", Lane.READS), 0, 0.0)
+    assert queue.try_run(first, 0.0)
+    queue.leave(first)
+    queue.next_turn(0.1)
+    assert queue.try_run(queue.arrive(("heavy", Lane.WRITES), 0, 0.1), 0.1)
+    assert queue.wait(queue.arrive(("heavy", Lane.WRITES), 0, 0.1))
+    assert queue.next_turn(0.2) == ([], [])
+
+    assert queue.wait(second := queue.arrive(("light", Lane.READS), 0, 0.3))
+
+    assert queue.next_turn(0.3) == ([second], [])
+
+
 def test_requests_that_grow_after_their_start_leave_room_for_other_flows() -> None:
     queue = FairQueue(LIMITS)
     exports = [queue.arrive(("heavy", Lane.READS), 0, 0.0) for _ in range(50)]
