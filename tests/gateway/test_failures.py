@@ -1,5 +1,6 @@
 """The model's server, the caller, a gateway or a node fails in the middle of a response."""
 
+import asyncio
 import os
 import signal
 import threading
@@ -8,7 +9,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from contextstore import Store
+from context_gateway.chains import writes
+from context_gateway.chains.chain import Chain
+from context_gateway.chains.tenants import Tenant
+from contextstore import AsyncStore, NotFound, Store
 from support.gateway.gateways import Gateway, announced_url, context_of, error_of, running_gateway
 from support.gateway.model_server import KEY, Model, Step, call, end, text
 from support.machine.waiting import wait_until
@@ -151,3 +155,32 @@ def test_dev_runs_a_gateway_that_ends_with_it(model: Model, tmp_path: Path):
                 return True
 
         wait_until(is_gone, "the gateway has ended")
+
+
+def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
+    gateway: Gateway, store: Store, node: RunningNode, keys: dict[str, str]
+):
+    name = context_of(gateway.ask("One"))
+
+    async def check() -> None:
+        async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
+            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            before = await chain.get()
+            await chain.context.delete(purge=True)
+            with pytest.raises(NotFound):
+                await writes.configure(chain, {"instructions": "Ana likes tea."}, before)
+
+    asyncio.run(check())
+    assert not [*store.list(name, status="any")]
+
+
+def test_a_new_chain_expires_only_until_it_has_a_response(
+    gateway: Gateway, model: Model, store: Store
+):
+    model.plays.append([text("Half"), go := threading.Event(), end()])
+    with gateway.streaming("One") as stream:
+        path = f"/v1/contexts/acme:{context_of(next(stream)['response'])}"
+        unanswered = store.request("GET", path)
+        go.set()
+        assert [*stream][-1]["type"] == "response.completed"
+    assert "expires_at" in unanswered and "expires_at" not in store.request("GET", path)

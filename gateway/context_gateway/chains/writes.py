@@ -35,17 +35,25 @@ class Opened:
     items: Sequence[Json]
 
 
-async def configure(chain: Chain, settings: Json) -> Known:
-    """Create the context, or change these members of it (`PUT /contexts/{id}`)."""
-    info = await chain.tenant.store.request("PUT", chain.path, settings, key=random_text(20))
-    chain.remember(known := Known(info["version"], settings))
+async def configure(chain: Chain, settings: Json, before: Json | None = None) -> Known:
+    """Create the context, or change these members of the one that `before` describes. Raises
+    `NotFound` if that is purged."""
+    known = Known((await _put(chain, settings, before))["version"], settings)
+    chain.remember(known)
     return known
 
 
 async def keep(chain: Chain) -> None:
     """Give a context the retention of its policy or the cluster. Raises `NotFound`."""
-    await chain.get()  # The PUT would create it again after an erasure.
-    await chain.context.update(retention=None)
+    await _put(chain, {"retention": None}, await chain.get())
+
+
+async def _put(chain: Chain, members: Json, before: Json | None) -> Json:
+    info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=random_text(20))
+    if before is not None and info["created_at"] != before["created_at"]:
+        await chain.context.delete(purge=True)  # The PUT has created it again.
+        raise NotFound("The chat is deleted.")
+    return info
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
@@ -229,7 +237,7 @@ async def _settled(chain: Chain, settings: Json) -> Known:
     if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
         raise Deleted("The context is deleted.")
     if not _has(info, settings):
-        return await configure(chain, settings)
+        return await configure(chain, settings, info)
     chain.remember(known := Known(info["version"], settings))
     return known
 

@@ -45,8 +45,9 @@ async def retrieve(request: web.Request) -> web.Response:
 
 @routes.post("/v1/conversations/{id}")
 async def update(request: web.Request) -> web.Response:
-    body, chain = decode(await request.read(), Body), await _find(request)
-    await writes.configure(chain, {"metadata": body.metadata or {}})
+    body = decode(await request.read(), Body)
+    chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
+    await writes.configure(chain, {"metadata": body.metadata or {}}, info)
     return _described(chain, await chain.get())
 
 
