@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections import Counter
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -22,6 +23,7 @@ from context_node.contexts.api.requests import (
 )
 from context_node.contexts.api.views import ContextView, ForkedFrom
 from context_node.contexts.shard.index_terms import FIELDS_MAX
+from context_node.service import positions
 from context_node.service.service import Service
 from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
 
@@ -288,3 +290,31 @@ def test_s2_a_page_with_much_metadata_ends_early_and_the_next_continues(tmp_path
         await node.stop()
 
     run(check())
+
+
+def test_s1_a_list_reads_few_contexts_with_many_fields_in_one_turn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    turn, reads, stored_meta = 0, Counter[int](), positions.stored_meta
+
+    def counted(*arguments: Any) -> Any:
+        reads[turn] += 1
+        return stored_meta(*arguments)
+
+    async def check() -> None:
+        nonlocal turn
+        node = await life(tmp_path, shards=1).start()
+        for number in range(100):
+            metadata = WIDE | {"user": number % 33}
+            await node.service.writes.put_context(f"{number:02}", PutContext(metadata=metadata))
+        await node.flush_all()
+        monkeypatch.setattr(positions, "stored_meta", counted)
+        listing = asyncio.create_task(list_ids(node.service, order="id", metadata={"user": "32"}))
+        while not listing.done():
+            await asyncio.sleep(0)
+            turn += 1
+        await node.stop()
+        assert listing.result() == ["32", "65", "98"]
+
+    run(check())
+    assert reads.total() == 100 and max(reads.values()) == positions.READS_PER_SLICE

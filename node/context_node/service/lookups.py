@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory, take_turn
+from context_node.admission.scheduler import LARGE_WORK_BYTES, next_slice, reserve_memory, take_turn
 from context_node.contexts.api.errors import MessageNotFound, Unavailable
 from context_node.contexts.api.requests import MessageName
 from context_node.contexts.api.views import (
@@ -130,6 +130,13 @@ def require_context(replica: Replica, context_id: str) -> Context:
     if context is None:
         raise not_found(context_id)
     return context
+
+
+async def pause(replica: Replica) -> None:
+    """Let other requests run. Raises `Unavailable` if the replica has stopped since."""
+    await next_slice()
+    if replica.failure is not None:
+        raise Unavailable(replica.failure, retry_after_s=1)
 
 
 def same_context(replica: Replica, context: Context) -> Context | None:

@@ -3,49 +3,73 @@
 It flushes nothing: contexts with pending changes come from memory, and their rows are ignored.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge, nsmallest
-from itertools import groupby, islice, takewhile
+from itertools import repeat
 
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.list_filter import ListFilter, Position, Search, position
 from context_node.replication.replica import Replica
+from context_node.service.lookups import pause
+
+READS_PER_SLICE = 32
+"""Number of records that are compared with a filter before other work has its turn."""
+
+Candidate = tuple[Position, bool]
+"""With whether it is sure to match."""
 
 
-def find_positions(
+async def find_positions(
     replica: Replica,
     wanted: ListFilter,
     after: Position | None,
     count: int,
     before: Position | None = None,
 ) -> list[Position]:
-    """The first `count` positions between `after` and `before` among the contexts of a replica."""
-    streams: list[Iterator[Position]] = []
+    """The first `count` positions between `after` and `before` among the contexts of a replica.
+    Where the index does not decide the filter, that takes slices, and contexts may change between
+    them. Raises `Unavailable`."""
+    found: list[Position] = []
+    while True:
+        reads = 0
+        for one, is_sure in _candidates(replica, wanted, after, count):
+            if before is not None and one >= before:
+                return found
+            if one == after:
+                continue  # Two searches have it.
+            after, reads = one, reads + (not is_sure)
+            if is_sure or _matches(replica, wanted, one[1]):
+                found.append(one)
+            if len(found) == count:
+                return found
+            if reads == READS_PER_SLICE:
+                break
+        else:
+            return found
+        await pause(replica)
+
+
+def _candidates(
+    replica: Replica, wanted: ListFilter, after: Position | None, count: int
+) -> Iterator[Candidate]:
+    """In order, at least up to the first `count` matches. Use them before the next flush."""
+    changes, streams = replica.machine.changes, list[Iterable[Candidate]]()
+
+    def is_unchanged(found: Position) -> bool:
+        return found[1] not in changes.contexts and found[1] not in changes.purged_ids
+
     for search in wanted.searches():
-        streams += _stored(replica, wanted, search, after, count)
-        if replica.machine.changes.contexts:
-            streams.append(iter(nsmallest(count, _pending(replica, wanted, search, after))))
-    found = merge(*streams) if before is None else takewhile(before.__gt__, merge(*streams))
-    return [one for one, _ in islice(groupby(found), count)]
+        for stored in replica.store.listings.streams(wanted, search.terms, after, count):
+            streams.append(zip(filter(is_unchanged, stored), repeat(search.is_exact)))
+        if changes.contexts:
+            pending = nsmallest(count, _pending(replica, wanted, search, after))
+            streams.append(zip(pending, repeat(True)))
+    return iter(merge(*streams))
 
 
-def _stored(
-    replica: Replica, wanted: ListFilter, search: Search, after: Position | None, count: int
-) -> list[Iterator[Position]]:
-    """The results of a search in the database, except contexts that have changed since."""
-    changes = replica.machine.changes
-
-    def belongs(found: Position) -> bool:
-        context_id = found[1]
-        if context_id in changes.contexts or context_id in changes.purged_ids:
-            return False
-        if search.is_exact:
-            return True
-        meta = stored_meta(replica, context_id)
-        return meta is not None and wanted.matches(context_id, meta)
-
-    streams = replica.store.listings.streams(wanted, search.terms, after, count)
-    return [filter(belongs, stream) for stream in streams]
+def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
+    meta = stored_meta(replica, context_id)
+    return meta is not None and wanted.matches(context_id, meta)
 
 
 def _pending(

@@ -216,7 +216,7 @@ class MessageErasures(Operations):
         forks = ListFilter(ListContexts(status="any"), Family(original.root_id, None))
         holders = _holders_among(replica, [original.root_id], original)
         after = None
-        while found := find_positions(replica, forks, after, FORKS_PER_SLICE):
+        while found := await find_positions(replica, forks, after, FORKS_PER_SLICE):
             holders += _holders_among(replica, [name for _, name in found], original)
             after = found[-1]
             await next_slice()

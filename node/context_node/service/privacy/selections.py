@@ -152,7 +152,7 @@ class Selections(Operations):
     ) -> tuple[list[Selected], str | None]:
         """The matches after an id. If more follow, also the id after which they do."""
         replica, found = await self._stored_replica(shard), []
-        positions = find_positions(replica, selector.filter(), (0, after), limit + 1)
+        positions = await find_positions(replica, selector.filter(), (0, after), limit + 1)
         for _, context_id in positions[:limit]:
             row = replica.store.context_by_id(context_id)
             if (

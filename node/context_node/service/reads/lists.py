@@ -126,7 +126,7 @@ class Lists(Operations):
         ones than `before` are left out, because other shards have enough earlier ones."""
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request, asked.family)
-        return find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
+        return await find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
 
     @read(On.SHARD_REPLICA)
     async def list_views(

@@ -36,11 +36,11 @@ from context_node.replication.shards import shard_for
 from context_node.search import ranking
 from context_node.search.words import query_terms
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import Tenants
+from context_node.service.lookups import Tenants, pause
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.quotes import INLINE_BYTES_MAX, Said, read_said
 from context_node.service.search.scopes import Peers
-from context_node.service.search.searcher import WordCounts, pause
+from context_node.service.search.searcher import WordCounts
 from context_node.service.search.searches import (
     Searches,
     ShardMatches,

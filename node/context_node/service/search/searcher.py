@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node._native import WordMatches
 from context_node.admission.scheduler import in_thread_if, next_slice
-from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch, count_in
 from context_node.contexts.shard.context import (
@@ -33,7 +32,7 @@ from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 from context_node.search import ranking
 from context_node.search.words import query_terms, term_share
-from context_node.service.lookups import same_context
+from context_node.service.lookups import pause, same_context
 from context_node.storage.state.prepared_rows import words_of
 from context_node.storage.state.search_index import ROWS_PER_STEP
 
@@ -223,13 +222,6 @@ async def best_matches(
     weights = [known.get(term, 0) for term in counts.matching]
     rank = partial(found.best, weights, [each.ordinal for each in histories], per_context, count)
     return await in_thread_if(sum(found.counts()) > INLINE_MATCHES_MAX, rank)
-
-
-async def pause(replica: Replica) -> None:
-    """Let other requests run. Raises `Unavailable` if the replica has stopped since."""
-    await next_slice()
-    if replica.failure is not None:
-        raise Unavailable(replica.failure, retry_after_s=1)
 
 
 def word_weights(counts: WordCounts) -> dict[str, float]:

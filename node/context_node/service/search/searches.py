@@ -48,7 +48,7 @@ from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
 from context_node.search.words import iter_stems, query_terms
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import Tenants, find_context, require_context, same_context
+from context_node.service.lookups import Tenants, find_context, pause, require_context, same_context
 from context_node.service.positions import find_positions
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import shown_branch
@@ -61,7 +61,6 @@ from context_node.service.search.searcher import (
     WordCounts,
     best_matches,
     match_words,
-    pause,
     word_weights,
 )
 
@@ -367,11 +366,13 @@ async def choose_contexts(
     after: Position | None = None
     while True:
         await pause(replica)
-        positions = find_positions(replica, wanted, after, _CONTEXTS_PER_SLICE)
+        positions = await find_positions(replica, wanted, after, _CONTEXTS_PER_SLICE)
         found = _find(replica, [context_id for _, context_id in positions])
         for _, context_id in positions:
             if left <= 0:
                 return list(chosen.values()), False
+            if context_id not in found:
+                continue  # It was purged between two slices.
             ordinal, meta, tail = found[context_id]
             if is_wanted is None:
                 branch, title = meta.branch, title_of(meta.metadata)

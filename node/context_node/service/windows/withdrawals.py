@@ -125,7 +125,7 @@ class Withdrawals(Operations):
         for scope, gone in sources.items():
             wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
             after = None
-            while found := find_positions(replica, wanted, after, CONTEXTS_AT_ONCE):
+            while found := await find_positions(replica, wanted, after, CONTEXTS_AT_ONCE):
                 await gather_all(self._withdraw(replica, name, gone) for _, name in found)
                 after = found[-1]
                 await next_slice()
