@@ -54,6 +54,9 @@ DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
 """The default size of a block, as a share of the room and the list. `auto` is there to save
 cost."""
 
+SHARE_MIN_WITH_NOTES = 0.18
+"""Notes take the place of the older turns, so there is more to recall."""
+
 DEFAULT_TOKENS_MAX = 6_000
 """Maximum of that default. Further matches are weak, and each block is paid at the full price."""
 
@@ -307,6 +310,7 @@ def _describe(
     for block in [block for block in shared if block.seq]:
         shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     share = DEFAULT_SHARES[settings.when or "auto"]
+    share = max(share, SHARE_MIN_WITH_NOTES) if plan.strategy.notes else share
     listed = sum([list_tokens(extent.entries) for extent in extents if type(extent) is Listed])
     default = min(DEFAULT_TOKENS_MAX, int((plan.room(window) + listed) * share))
     ratio = settings.ratio
