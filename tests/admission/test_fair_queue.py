@@ -249,9 +249,9 @@ def test_a_flow_that_was_charged_with_a_long_turn_is_called_while_the_queue_rest
     assert queue.wait(queue.arrive(("heavy", Lane.WRITES), 0, 0.1))
     assert queue.next_turn(0.2) == ([], [])
 
-    assert queue.wait(second := queue.arrive(("light", Lane.READS), 0, 0.3))
+    assert queue.wait(second := queue.arrive(("light", Lane.READS), 0, 0.205))
 
-    assert queue.next_turn(0.3) == ([second], [])
+    assert queue.next_turn(0.205) == ([second], [])
 
 
 def test_requests_that_grow_after_their_start_leave_room_for_other_flows() -> None:

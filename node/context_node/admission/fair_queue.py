@@ -27,6 +27,8 @@ LONG_REST_TURNS = 10
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
 """Length of a turn after which so many light flows may start a small request without the queue.
 The queue takes two more turns, and under large writes those are long too."""
+BUSY_TURN_S = 0.004
+"""Length of a turn that has had much other work than its slice."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
 """Multiples of `queue_wait_s`: how long requests may wait in a burst, in a flow whose queue has
 stayed long, and at all."""
@@ -149,7 +151,8 @@ class FairQueue:
         """The newest request in progress that overtook others as the only one of its flow."""
         self._turn_ended_s = math.inf
         """When the last turn ended, if requests were waiting."""
-        self._had_long_turn = False
+        self._turn_s = 0.0
+        """The length of that turn, if they were waiting before it too."""
         self._overtakers = 0
         """Number of requests that have passed the queue in this turn."""
 
@@ -188,7 +191,7 @@ class FairQueue:
         """Let a request start that has just arrived and could not run, if turns are long and it
         is the only one of its flow."""
         flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
-        is_long = self._had_long_turn or (self._running is not None and is_overdue)
+        is_long = self._turn_s > LONG_TURN_S or (self._running is not None and is_overdue)
         is_small = ticket.is_new and ticket.body_bytes <= REQUEST_BYTES
         has_room = self._overtakers < OVERTAKERS_MAX and self._fits(ticket)
         if not (is_long and flow.tickets == 1 and is_small and has_room):
@@ -274,7 +277,7 @@ class FairQueue:
             self._end_slice(now_s)
         if self._large_at_s is not None and now_s - self._large_at_s > SETTLE_S:
             self._large_at_s = None
-        self._had_long_turn, self._overtakers = now_s - self._turn_ended_s > LONG_TURN_S, 0
+        self._turn_s, self._overtakers = max(0, now_s - self._turn_ended_s), 0
         self._turn_ended_s = now_s if self._backlogged else math.inf
         if not self._backlogged:
             self.is_busy = self._is_contended = False
@@ -312,9 +315,9 @@ class FairQueue:
         return flow
 
     def _is_light(self, flow: Flow) -> bool:
-        """A flow is charged with the rest of the turn in which it runs last. In long turns that is
-        mostly work for other nodes, so there a lone new request counts as light too."""
-        is_lone = self._had_long_turn and flow.tickets == 1 and bool(flow.new)
+        """A flow is charged with the rest of the turn in which it runs last. In busy turns that is
+        mostly other work, such as flushes, so there a lone new request counts as light too."""
+        is_lone = self._turn_s > BUSY_TURN_S and flow.tickets == 1 and bool(flow.new)
         return is_lone or flow.spent_s <= self._floor_s
 
     def _may_start(self, ticket: Ticket) -> bool:
