@@ -42,7 +42,7 @@ SMALL_BYTES = 64 << 10
 """Neither a shrink nor a checkpoint is worth less than this."""
 
 LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
-"""Size of a flush after which the round pauses, and the length of that pause."""
+"""Size of a flush after which the round pauses, as after purges, and the length of that pause."""
 
 INDEXED_BYTES = 512 << 10
 """Size of the messages that one round adds to a search index that was off."""
@@ -229,7 +229,8 @@ class Maintenance:
         """Write a replica's changes to its database, unless it has stopped."""
         async with replica.storing:
             await replica.prepare_flush(self._watch_log)  # Writes go on between the slices.
-            is_long = replica.machine.changes.pending_bytes > LONG_FLUSH_BYTES
+            changes = replica.machine.changes
+            is_long = changes.pending_bytes > LONG_FLUSH_BYTES or bool(changes.purged)
             if replica.failure is None and replica.has_changes:
                 self.flushes += 1
                 replica.flush()
