@@ -496,6 +496,8 @@ export class Context {
   async update(settings: Settings = {}): Promise<ContextResponse> {
     const { metadata, ...others } = toApiFields(settings);
     const updated = await this.write("PUT", "", others);
+    // What is remembered was sent to a purged context with this id.
+    if (updated.response.status === 201) this.shared.applied.delete(this.id);
     const last = metadata ? await this.write("PATCH", "/metadata", { metadata }) : updated;
     return this.shared.withoutPrefix(read(last));
   }

@@ -38,13 +38,10 @@ export interface RequestOptions {
 
 /** A successful response. */
 export interface Received {
+  response: Response;
   text: string;
   headers: Headers;
   bytes?: ArrayBuffer;
-}
-
-interface Fetched extends Received {
-  response: Response;
 }
 
 /** The JSON of a response. */
@@ -130,7 +127,7 @@ export class Exchange {
       const leader: Node | undefined = triesLeader ? this.map.leader(contextId) : undefined;
       const node = leader ?? this.spare();
       const url = node?.url ?? this.urls[given]!;
-      let received: Fetched | undefined;
+      let received: Received | undefined;
       let error: ContextStoreError | undefined;
       try {
         received = await this.fetch(url + path, { method, headers, body }, timeoutMs, isBinary);
@@ -160,7 +157,7 @@ export class Exchange {
     init: RequestInit,
     timeoutMs: number,
     isBinary = false,
-  ): Promise<Fetched> {
+  ): Promise<Received> {
     const stop = new AbortController();
     const start = () => setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
     let timer = start();

@@ -131,6 +131,16 @@ test("a fork with the id of a purged context gets its settings again", async () 
   assert.equal((await chat.info()).token_budget, 3_000);
 });
 
+test("a context that an update creates again gets its settings again", async () => {
+  const chat = newChat({ budget: 3_000 });
+  await chat.append([QUESTION, ANSWER]);
+  await new client.Store().context(chat.id).delete({ purge: true });
+
+  await chat.update({ metadata: { title: "Again" } });
+
+  assert.equal((await chat.info()).token_budget, 3_000);
+});
+
 test("the model decides the budget, and corrects the counts", async () => {
   const chat = newChat({ model: "claude-opus-4-5" });
   await chat.append(QUESTION);
