@@ -1,7 +1,7 @@
 """Each make target that README names works in a new clone, with only its own set-up.
 
-`make test` is the exception: `.ci/run` begins with it. Targets that build on `make setup`, as it
-does, run only with `.ci/run --install`.
+`make test` is the exception: `.ci/run` begins with it. Of the others, all but `make run` are
+tested only by `.ci/run --install`.
 """
 
 import os
@@ -61,6 +61,7 @@ def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_make_kube_gets_as_far_as_the_start_of_kubernetes(clone: Path) -> None:
     """e2e/test_getting_started.py goes all the way."""
     assert "The programs are ready" in make(clone, "kube", "ARGS=--prepare")

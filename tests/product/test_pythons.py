@@ -31,6 +31,7 @@ def python(request: pytest.FixtureRequest) -> Environment:
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_files_formats_and_identifiers_work(python: Environment) -> None:
     tests = [ROOT / "tests" / name for name in READING_TEXT]
     options = ["-q", "-m", "not slow", "-p", "no:cacheprovider"]
