@@ -6,7 +6,8 @@ not the accuracy of answers. mem0, LangGraph and LlamaIndex fill as many tokens 
 has, and pay nothing for the names of chats or for dates.
 
 With COMMIT, a user has 1,000 small chats on a node of each version. The figures are the medians of
-the node's CPU time, in rounds that alternate between the two.
+the node's CPU time, in rounds that alternate between the two. A second user has only as many chats
+as there are shards, which shows the fixed cost.
 """
 
 import argparse
@@ -31,7 +32,7 @@ from support.formats.datasets import SAMPLE, read_conversations
 from versions import set_up
 
 RECALL = {"when": "always", "scope": "user"}
-CHATS, CHAT_MESSAGES, ROUNDS = 1_000, 20, 9
+CHATS, FEW_CHATS, CHAT_MESSAGES, ROUNDS = 1_000, 32, 20, 9
 WORDS = "you", "the", "to"
 
 
@@ -103,14 +104,18 @@ def compare_cpu(ref: str) -> None:
         ours, theirs = Api(this.url), Api(other.url)
         for api in (ours, theirs):
             texts = cycle(said)
-            for number in range(CHATS):
-                metadata = {"user": "ana", "title": f"Flight {number} to Boston"}
+            for number in range(CHATS + FEW_CHATS):
+                user = "ana" if number < CHATS else "bob"
+                metadata = {"user": user, "title": f"Flight {number} to Boston"}
                 add_chat(api, f"chat-{number}", metadata, [*islice(texts, CHAT_MESSAGES)])
-        search = f"/v1/search?q={'+'.join(WORDS)}&metadata.user=ana"
+        search = f"/v1/search?q={'+'.join(WORDS)}&metadata.user="
 
-        def ask(number: int, recall: object) -> float:
+        def find(server: Server, api: Api, user: str = "ana") -> float:
+            return cpu_s(server, lambda: api.call("GET", search + user))
+
+        def ask(number: int, recall: object, user: str = "ana") -> float:
             path = f"/v1/contexts/new-{number}"
-            ours.call("PUT", path, {"metadata": {"user": "ana"}, "policy": {"recall": recall}})
+            ours.call("PUT", path, {"metadata": {"user": user}, "policy": {"recall": recall}})
             body = {"messages": as_messages([f"What did {' '.join(WORDS)} say?"])}
             used_s = cpu_s(this, lambda: ours.call("POST", f"{path}/messages", body))
             assert ours.call("GET", f"{path}/context")["messages"][1:], "nothing was recalled"
@@ -119,10 +124,12 @@ def compare_cpu(ref: str) -> None:
 
         notes = {"when": "asked", "scope": "user", "notes_tokens": 500}
         works: dict[str, Callable[[int], float]] = {
-            f"search in {ref}": lambda _: cpu_s(other, lambda: theirs.call("GET", search)),
-            "search": lambda _: cpu_s(this, lambda: ours.call("GET", search)),
+            f"search in {ref}": lambda _: find(other, theirs),
+            "search": lambda _: find(this, ours),
             "append with recall": lambda number: ask(number, RECALL),
             "first append with notes": lambda number: ask(number, notes),
+            f"search in {FEW_CHATS} chats": lambda _: find(this, ours, "bob"),
+            f"append with recall from {FEW_CHATS}": lambda number: ask(number, RECALL, "bob"),
         }
         rounds = [[work(number) for work in works.values()] for number in range(ROUNDS)]
     medians = [statistics.median(each) for each in zip(*rounds, strict=True)]
