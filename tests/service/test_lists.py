@@ -21,6 +21,7 @@ from context_node.contexts.api.requests import (
     PatchMetadata,
     PutContext,
 )
+from context_node.contexts.api.searches import SearchContexts
 from context_node.contexts.api.views import ContextView, ForkedFrom
 from context_node.contexts.shard.index_terms import FIELDS_MAX
 from context_node.service import positions
@@ -318,3 +319,36 @@ def test_s1_a_list_reads_few_contexts_with_many_fields_in_one_turn(
 
     run(check())
     assert reads.total() == 100 and max(reads.values()) == positions.READS_PER_SLICE
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+@pytest.mark.parametrize("order", ["id", "-updated_at", "-last_message_at", "search"])
+def test_h5_writes_between_two_slices_neither_hide_a_match_nor_add_another_users(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: Any, is_flushed: bool
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1, maintenance=BY_HAND).start()
+        service, mine = node.service, {"user": "ana"}
+        others = [(f"other-{number}", WIDE | {"user": "bob"}) for number in range(40)]
+        for name, metadata in [("written", WIDE | mine), *others, ("given-away", mine)]:
+            await service.writes.put_context(name, PutContext(metadata=metadata))
+            await append(service, name, "A zebra.")
+            await asyncio.sleep(0.002)  # Each has a time of its own.
+        await node.flush_all()
+
+        async def write(_: object) -> None:
+            await append(service, "written")
+            await service.writes.patch_metadata("given-away", PatchMetadata({"user": "bob"}))
+            if is_flushed:
+                await node.flush_all()
+
+        monkeypatch.setattr(positions, "pause", write)
+        if order == "search":
+            hits = await service.searches.search_contexts(SearchContexts("zebra", "", mine))
+            found = [hit.context_id for hit in hits.results]
+        else:
+            found = await list_ids(service, order=order, metadata=mine, limit=2)
+        await node.stop()
+        assert found == ["written"]
+
+    run(check())

@@ -5,7 +5,7 @@ It flushes nothing: contexts with pending changes come from memory, and their ro
 
 from collections.abc import Iterable, Iterator
 from heapq import merge, nsmallest
-from itertools import repeat
+from itertools import groupby, repeat
 
 from context_node.contexts.shard.context import ContextMeta, read_meta
 from context_node.contexts.shard.list_filter import ListFilter, Position, Search, position
@@ -14,9 +14,6 @@ from context_node.service.lookups import pause
 
 READS_PER_SLICE = 32
 """Number of records that are compared with a filter before other work has its turn."""
-
-Candidate = tuple[Position, bool]
-"""With whether it is sure to match."""
 
 
 async def find_positions(
@@ -27,44 +24,52 @@ async def find_positions(
     before: Position | None = None,
 ) -> list[Position]:
     """The first `count` positions between `after` and `before` among the contexts of a replica.
-    Where the index does not decide the filter, that takes slices, and contexts may change between
-    them. Raises `Unavailable`."""
-    found: list[Position] = []
-    while True:
-        reads = 0
-        for one, is_sure in _candidates(replica, wanted, after, count):
-            if before is not None and one >= before:
-                return found
-            if one == after:
-                continue  # Two searches have it.
-            after, reads = one, reads + (not is_sure)
-            if is_sure or _matches(replica, wanted, one[1]):
-                found.append(one)
-            if len(found) == count:
-                return found
-            if reads == READS_PER_SLICE:
-                break
+    Where the index does not decide the filter, that takes slices. A context that changes in that
+    time may then be among them although it no longer matches. Raises `Unavailable`."""
+    began_ms, found, has_paused = replica.machine.clock_ms, list[Position](), False
+    for one in _scan(replica, wanted, after, count, before):
+        if one is None:
+            has_paused = True
+            await pause(replica)
         else:
-            return found
-        await pause(replica)
+            found.append(one)
+    if not has_paused or wanted.order == "id":
+        return found
+    # A write has moved its context to the beginning, which the scan had passed.
+    older: Position = 1 - began_ms, ""
+    moved = [
+        one for one in _scan(replica, wanted, after, count, min(older, before or older)) if one
+    ]
+    return sorted({one[1]: one for one in [*found, *moved]}.values())[:count]
 
 
-def _candidates(
-    replica: Replica, wanted: ListFilter, after: Position | None, count: int
-) -> Iterator[Candidate]:
-    """In order, at least up to the first `count` matches. Use them before the next flush."""
-    changes, streams = replica.machine.changes, list[Iterable[Candidate]]()
-
-    def is_unchanged(found: Position) -> bool:
-        return found[1] not in changes.contexts and found[1] not in changes.purged_ids
-
+def _scan(
+    replica: Replica,
+    wanted: ListFilter,
+    after: Position | None,
+    count: int,
+    before: Position | None,
+) -> Iterator[Position | None]:
+    """The matches in order, and None after each `READS_PER_SLICE` records."""
+    changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
+    changed = {*changes.contexts, *changes.purged_ids}
     for search in wanted.searches():
         for stored in replica.store.listings.streams(wanted, search.terms, after, count):
-            streams.append(zip(filter(is_unchanged, stored), repeat(search.is_exact)))
+            unchanged = (one for one in stored if one[1] not in changed)
+            streams.append(zip(unchanged, repeat(search.is_exact)))
         if changes.contexts:
             pending = nsmallest(count, _pending(replica, wanted, search, after))
             streams.append(zip(pending, repeat(True)))
-    return iter(merge(*streams))
+    reads = 0
+    for (one, is_sure), _ in groupby(merge(*streams)):
+        if before is not None and one >= before:
+            return
+        if is_sure or _matches(replica, wanted, one[1]):
+            yield one
+            if not (count := count - 1):
+                return
+        if not is_sure and (reads := reads + 1) % READS_PER_SLICE == 0:
+            yield None
 
 
 def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:

@@ -371,8 +371,8 @@ async def choose_contexts(
         for _, context_id in positions:
             if left <= 0:
                 return list(chosen.values()), False
-            if context_id not in found:
-                continue  # It was purged between two slices.
+            if context_id not in found or not wanted.matches(context_id, found[context_id][1]):
+                continue  # It has changed between two slices.
             ordinal, meta, tail = found[context_id]
             if is_wanted is None:
                 branch, title = meta.branch, title_of(meta.metadata)
@@ -396,8 +396,8 @@ def _find(
     replica: Replica, ids: Sequence[str]
 ) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
     """The ordinals, the records and the pending messages of contexts, without loading them."""
-    loaded = replica.machine.contexts
-    rows = replica.store.records([name for name in ids if name not in loaded])
+    loaded, purged = replica.machine.contexts, replica.machine.changes.purged_ids
+    rows = replica.store.records([name for name in ids if not (name in loaded or name in purged)])
     found = {
         name: (ordinal, read_meta(record), list[MessageRow]()) for name, ordinal, record in rows
     }

@@ -79,8 +79,8 @@ class Listings:
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
         """The positions after `after` of the contexts with all `terms` and with the prefix and a
-        status of `wanted`. Each stream ascends, and reads `batch` rows at first. Use them before
-        the next flush."""
+        status of `wanted`. Each stream ascends, and reads `batch` rows at first. Later rows
+        show the flushes since then."""
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
             scans = [scan for scan in found if scan is not None]
