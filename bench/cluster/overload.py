@@ -1,11 +1,14 @@
 """`make bench NAME=overload`: sends three times the capacity, and watches a second key and probes.
 
-    overload.py [--nodes 1 3] [--only WORD] [--quick] [--command CONTEXTSTORE]
+    overload.py [--nodes 1 3] [--only WORD] [--turns 6] [--quick] [--command CONTEXTSTORE]
 
 For each load it measures the second key's small appends on quiet nodes, then the capacity in a
 closed loop, then the overload in an open loop, from clients that honour `Retry-After`, and the
-capacity again: contexts grow, and the machine's speed drifts. A probe
-opens a connection and fails after 1 s, as Kubernetes' does. Requests go to any node.
+capacity again: contexts grow, and the machine's speed drifts. The second key and the probes take
+their share of the nodes in all three phases. A probe opens a connection and fails after 1 s, as
+Kubernetes' does. Requests go to any node.
+
+Each turn has new nodes. The table has the medians of the turns, and all their failures.
 """
 
 import argparse
@@ -13,6 +16,7 @@ import contextlib
 import json
 import os
 import random
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -20,7 +24,7 @@ import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
@@ -52,10 +56,25 @@ class Load:
     clients: int
 
 
+class Turn(NamedTuple):
+    """One measurement of one load."""
+
+    capacity: float
+    """Tasks per second."""
+    refused: int
+    goodput: float
+    """The share of the capacity that is reached under overload."""
+    quiet_p99_ms: float
+    loaded_p99_ms: float
+    failed_probes: int
+    elections: int
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, nargs="+", choices=(1, 3), default=[1, 3])
     parser.add_argument("--only", default="", help="a word in the names of the loads")
+    parser.add_argument("--turns", type=int, default=1)
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--command", type=Path, default=OUR_COMMAND, help="another version")
     options = parser.parse_args()
@@ -70,11 +89,36 @@ def main() -> None:
         "| nodes | load | capacity | refused | goodput (≥ 80 %) | other key's p99 (≤ 10 times) |"
         " failed probes (0) | elections (0) |\n" + "| --- " * 8 + "|"
     )
+    wanted = [load for load in loads() if options.only in load.name]
     for count in options.nodes:
-        with tempfile.TemporaryDirectory() as folder, nodes(count, folder, options.command) as all:
-            for load in loads():
-                if options.only in load.name:
-                    print(measure(all, load, 4.0 if options.quick else 10.0), flush=True)
+        turns: dict[str, list[Turn]] = {load.name: [] for load in wanted}
+        for number in range(1, options.turns + 1):
+            with tempfile.TemporaryDirectory() as data, nodes(count, data, options.command) as all:
+                for load in wanted:
+                    turns[load.name].append(measure(all, load, 4.0 if options.quick else 10.0))
+                    if options.turns > 1:
+                        last = row(load.name, turns[load.name][-1:])
+                        print(f"turn {number} of {options.turns}: {last}", file=sys.stderr)
+        for name, measured in turns.items():
+            print(f"| {count} | {row(name, measured)} |", flush=True)
+
+
+def row(name: str, turns: list[Turn]) -> str:
+    median = Turn(*map(statistics.median, zip(*turns, strict=True)))
+    goodputs = [turn.goodput for turn in turns]
+    slowdowns = [turn.loaded_p99_ms / turn.quiet_p99_ms for turn in turns]
+    return (
+        f"{name} | {median.capacity:,.0f}/s | {median.refused:,.0f} | {summary(goodputs, '.0%')}"
+        f" | {summary(slowdowns, '.1f')}, from {median.quiet_p99_ms:.0f} to"
+        f" {median.loaded_p99_ms:.0f} ms | {sum(turn.failed_probes for turn in turns)}"
+        f" | {sum(turn.elections for turn in turns)}"
+    )
+
+
+def summary(values: list[float], spec: str) -> str:
+    """The median, and the range if there is one."""
+    spread = f" [{min(values):{spec}}, {max(values):{spec}}]" if len(values) > 1 else ""
+    return f"{statistics.median(values):{spec}}{spread}"
 
 
 @contextlib.contextmanager
@@ -114,21 +158,24 @@ def loads() -> list[Load]:
     ]
 
 
-def measure(targets: list[str], load: Load, seconds: float) -> str:
-    """The row of the table."""
+def measure(targets: list[str], load: Load, seconds: float) -> Turn:
     appends = [[append(f"other-{number}", batch(1, 40), OTHER_KEY)] for number in range(16)]
     other = {"tasks": appends, "clients": 12, "rate": OTHER_RATE, "timeout": 30}
     probe = {"tasks": [[request("GET", "/health/ready")]], "clients": 6, "rate": 10}
     probes = {**probe, "timeout": 1, "fresh": True}
     heavy = {"tasks": load.tasks, "clients": load.clients * len(targets), "timeout": 30}
 
+    def closed_loop_rate() -> float:
+        found = run(targets, 2.0, seconds / 2, heavy=heavy, other=other, probes=probes)
+        return float(found["heavy"]["rate"])
+
     quiet = run(targets, 0.5, seconds / 2, other=other)["other"]
-    before = run(targets, 2.0, seconds / 2, heavy=heavy)["heavy"]["rate"]
+    before = closed_loop_rate()
     terms, clients = sum_of_terms(targets), min(CLIENTS_MAX, max(CLIENTS_MIN, round(before)))
     too_many = {**heavy, "rate": FACTOR * before, "clients": clients}
     results = run(targets, 4.0, seconds, heavy=too_many, other=other, probes=probes)
-    # The warm-up lets the nodes finish what they have begun.
-    capacity = (before + run(targets, 2.0, seconds / 2, heavy=heavy)["heavy"]["rate"]) / 2
+    # Not the mean: the second figure is too low while the nodes finish what they have begun.
+    capacity = max(before, closed_loop_rate())
     elections = sum_of_terms(targets) - terms
 
     for name, result in results.items():
@@ -137,11 +184,14 @@ def measure(targets: list[str], load: Load, seconds: float) -> str:
     loaded = results["other"]
     if loaded["refused"] or not loaded["rate"]:
         print("the other key was refused, or got no response", file=sys.stderr)
-    return (
-        f"| {len(targets)} | {load.name} | {capacity:,.0f}/s | {results['heavy']['refused']:,}"
-        f" | {results['heavy']['rate'] / capacity:.0%}"
-        f" | {loaded['p99_ms']:.1f} ms / {quiet['p99_ms']:.1f} ms ="
-        f" {loaded['p99_ms'] / quiet['p99_ms']:.1f} | {results['probes']['failed']} | {elections} |"
+    return Turn(
+        capacity,
+        results["heavy"]["refused"],
+        results["heavy"]["rate"] / capacity,
+        quiet["p99_ms"],
+        loaded["p99_ms"],
+        results["probes"]["failed"],
+        elections,
     )
 
 
