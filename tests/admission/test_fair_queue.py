@@ -9,6 +9,7 @@ import pytest
 
 from context_node.admission.fair_queue import (
     JOBS_MAX,
+    REJECTED_BYTES_PER_S,
     REJECTIONS_PER_S,
     RETRY_AFTER_S_MAX,
     SLICE_S,
@@ -194,6 +195,13 @@ def test_the_pause_grows_with_the_rejections_of_a_flow() -> None:
     assert sorted(pauses) == list(range(1, RETRY_AFTER_S_MAX + 1))
     assert pauses[2] == pytest.approx(REJECTIONS_PER_S, abs=2)
     assert queue.retry_after_s(light, 0) == queue.retry_after_s(heavy, 60) == 1
+
+
+def test_a_refused_body_adds_to_the_pause() -> None:
+    queue = FairQueue(LIMITS)
+    upload = queue.arrive(("app", Lane.UPLOADS), 3 * REJECTED_BYTES_PER_S, 0)
+
+    assert [queue.retry_after_s(upload, 0) for _ in range(2)] == [4, 7]
 
 
 def test_a_very_large_body_waits_rather_than_take_the_room_of_small_requests() -> None:

@@ -1,6 +1,7 @@
 """Requests on a real event loop, with a clock that only their work advances."""
 
 import asyncio
+import itertools
 import threading
 
 import pytest
@@ -171,6 +172,21 @@ async def test_the_tasks_of_a_request_share_one_reservation() -> None:
     await asyncio.wait_for(read(), 30)
 
     assert work.admission.queue.held_bytes == 0
+
+
+async def test_a_read_that_gets_no_memory_has_the_pause_of_a_small_request() -> None:
+    seconds = itertools.count()
+    admission = Admission(clock=lambda: next(seconds))
+
+    async def read() -> None:
+        with await admission.admit(("app", Lane.READS), is_new=False):
+            await reserve_memory(30 * MIB)
+
+    upload = await admission.admit(("other", Lane.UPLOADS), AdmissionLimits().in_flight_bytes_max)
+    with upload, pytest.raises(Overloaded) as refusal:
+        await read()
+
+    assert refusal.value.details["retry_after_s"] == 1
 
 
 async def test_a_request_does_not_wait_for_the_memory_of_its_own_body() -> None:

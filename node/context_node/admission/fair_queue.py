@@ -37,8 +37,9 @@ SHORT_QUEUE = 8
 JOBS_MAX = 8
 """Number of a flow's requests between two slices or in threads at which it starts no more."""
 REJECTIONS_PER_TURN_MAX = 8
-REJECTIONS_PER_S = 100
-"""Rate of a flow's refusals above which `retry_after_s` grows, because refusing takes time too."""
+REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
+"""Rates of a flow's refusals and of their bodies above which `retry_after_s` grows. Refusing a
+forwarded append takes about half as long as serving it."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """What a request in progress counts without its body."""
@@ -106,6 +107,8 @@ class Ticket:
     is_new: bool
     """Whether it has yet to start, and so may be refused."""
     held_bytes: int = 0
+    is_reservation: bool = False
+    """Whether `body_bytes` stands for stored data that a request is about to read."""
 
 
 class FairQueue:
@@ -297,9 +300,10 @@ class FairQueue:
         return called, refused
 
     def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
-        """The pause for a refused request. A large one counts as several: its body is discarded."""
-        flow, count = ticket.flow, 1 + ticket.body_bytes // REQUEST_BYTES
-        return_at_s = max(flow.return_at_s, now_s) + count / REJECTIONS_PER_S
+        """The pause for a refused request. A large body adds to it, because it is still read."""
+        flow, sent_bytes = ticket.flow, 0 if ticket.is_reservation else ticket.body_bytes
+        spacing_s = 1 / REJECTIONS_PER_S + sent_bytes / REJECTED_BYTES_PER_S
+        return_at_s = max(flow.return_at_s, now_s) + spacing_s
         flow.return_at_s = min(return_at_s, now_s + RETRY_AFTER_S_MAX)
         return min(RETRY_AFTER_S_MAX, 1 + int(flow.return_at_s - now_s))
 

@@ -56,13 +56,16 @@ class Admission:
         self._context = Context()
         """For callbacks, which must not keep a request alive."""
 
-    async def admit(self, flow: FlowId, body_bytes: int = 0, is_new: bool = True) -> "Admitted":
+    async def admit(
+        self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
+    ) -> "Admitted":
         """Wait until a request may start. Use the result in a `with` block around its work.
 
         Raises `Overloaded`. Unless the request `is_new`, it only waits for its turn: it holds no
         memory, and is not refused."""
         now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
+        ticket.is_reservation = is_reservation
         if self.queue.try_run(ticket, now_s) or self.queue.try_overtake(ticket, now_s):
             self._schedule_turn()
         else:
@@ -266,7 +269,9 @@ async def reserve_memory(size: int) -> None:
     request.reserving = request.reserving or asyncio.Lock()
     async with request.reserving:  # Tasks of one request must not wait for each other's memory.
         if request.reservation is None:
-            admitted = await admission.admit((f"memory of {client}", lane), size)
+            admitted = await admission.admit(
+                (f"memory of {client}", lane), size, is_reservation=True
+            )
             if request.has_ended:
                 admitted.end()
             else:
