@@ -114,6 +114,15 @@ def test_a_step_creates_only_the_messages_that_are_new_or_changed() -> None:
     assert max(sizes_bytes[2:]) < sizes_bytes[0] / 5
 
 
+def test_segments_belong_to_the_app_and_take_no_room_in_the_cache() -> None:
+    cache = WindowCache(CACHE_BYTES)
+    segments = [{"type": "gap", "from_seq": seq, "to_seq": seq} for seq in range(1000)]
+    patch = {"base": "b", "keep": {}, "messages": [], "segments": segments}
+
+    assert cache.complete(KEY, cache.get(KEY), patch)["segments"] is segments
+    assert cache.size_bytes == 0
+
+
 def test_an_equal_part_that_the_app_puts_in_does_not_reach_a_later_window() -> None:
     cache, own = WindowCache(CACHE_BYTES), ["Hi"]
     read(cache, 0, [{"content": ["Hi"]}])["messages"][0]["content"] = own

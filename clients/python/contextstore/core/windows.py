@@ -62,6 +62,8 @@ class WindowCache:
         if held is None or "base" not in patch:
             return patch
         base, keep = patch.pop("base"), patch.pop("keep")
+        # Each patch has all segments, and a chat may have one for every other message.
+        window = {"segments": patch.pop("segments")} if "segments" in patch else {}
         members, text_bytes = patch, {name: _text_bytes(value) for name, value in patch.items()}
         for name, count in keep.items():
             if count is True:
@@ -71,7 +73,7 @@ class WindowCache:
                 text_bytes[name] = held.text_bytes[name][:count] + text_bytes[name]
         with self._lock:
             lists = held.copies.popleft() if len(held.copies) == _COPIES else defaultdict(ListCopy)
-        window = {
+        window |= {
             name: lists[name].hand_out(value)
             if value and isinstance(value, list)
             else deep_copy(value, [])
