@@ -10,6 +10,7 @@ import pytest
 from context_node.admission.fair_queue import (
     JOBS_MAX,
     REJECTED_BYTES_PER_S,
+    REJECTED_SHARE,
     REJECTIONS_PER_S,
     RETRY_AFTER_S_MAX,
     SLICE_S,
@@ -195,6 +196,18 @@ def test_the_pause_grows_with_the_rejections_of_a_flow() -> None:
     assert sorted(pauses) == list(range(1, RETRY_AFTER_S_MAX + 1))
     assert pauses[2] == pytest.approx(REJECTIONS_PER_S, abs=2)
     assert queue.retry_after_s(light, 0) == queue.retry_after_s(heavy, 60) == 1
+
+
+def test_a_flow_whose_requests_start_fast_has_shorter_pauses() -> None:
+    queue = FairQueue(LIMITS)
+    for _ in range(1000):
+        ticket = queue.arrive(("app", Lane.WRITES), 0, 0)
+        assert queue.try_run(ticket, 0)
+        queue.leave(ticket)
+
+    pauses = Counter(queue.retry_after_s(ticket, 1) for _ in range(1000))
+
+    assert pauses[2] == pytest.approx(1000 * REJECTED_SHARE, abs=2)
 
 
 def test_a_refused_body_adds_to_the_pause() -> None:

@@ -39,7 +39,9 @@ JOBS_MAX = 8
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
 """Rates of a flow's refusals and of their bodies above which `retry_after_s` grows. Refusing a
-forwarded append takes about half as long as serving it."""
+small append takes about half as long as serving it."""
+REJECTED_SHARE = 0.1
+"""A flow whose requests start fast may have more refusals: this share of its starts."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """What a request in progress counts without its body."""
@@ -89,12 +91,14 @@ class Flow:
     """Number of its streams that wait for memory, for their next messages or a file."""
     late_since_s: float = 0.0
     """The beginning of the period in which its queue has been too long."""
+    starts: int = 0
+    """Number of its requests that have started since then."""
     late_at_s: float = -math.inf
     """The end of that period, so far."""
     is_overloaded: bool = False
     """Whether that period is longer than a burst. Then an empty queue does not end it."""
     return_at_s: float = 0.0
-    """When all its refused requests will have returned, at `REJECTIONS_PER_S`."""
+    """When all its refused requests will have returned."""
 
 
 @dataclass(slots=True, eq=False)
@@ -302,7 +306,9 @@ class FairQueue:
     def retry_after_s(self, ticket: Ticket, now_s: float) -> int:
         """The pause for a refused request. A large body adds to it, because it is still read."""
         flow, sent_bytes = ticket.flow, 0 if ticket.is_reservation else ticket.body_bytes
-        spacing_s = 1 / REJECTIONS_PER_S + sent_bytes / REJECTED_BYTES_PER_S
+        starts_per_s = flow.starts / max(1, now_s - flow.late_since_s)
+        rejections_per_s = max(REJECTIONS_PER_S, REJECTED_SHARE * starts_per_s)
+        spacing_s = 1 / rejections_per_s + sent_bytes / REJECTED_BYTES_PER_S
         return_at_s = max(flow.return_at_s, now_s) + spacing_s
         flow.return_at_s = min(return_at_s, now_s + RETRY_AFTER_S_MAX)
         return min(RETRY_AFTER_S_MAX, 1 + int(flow.return_at_s - now_s))
@@ -359,6 +365,7 @@ class FairQueue:
         flow.spent_s = self._floor_s = max(flow.spent_s, self._floor_s)
         if ticket.is_new:
             ticket.is_new = False
+            flow.starts += 1
             self.hold(ticket, REQUEST_BYTES + ticket.body_bytes)
             if ticket.body_bytes > BUFFERED_BYTES_MAX:
                 # Its work comes only with its body. Many would start before any has taken time.
@@ -382,7 +389,7 @@ class FairQueue:
         wait_s = self._limits.queue_wait_s
         grace_s = (BURST_FACTOR - 1) * wait_s
         if now_s - flow.late_at_s > grace_s:
-            flow.late_since_s = now_s
+            flow.late_since_s, flow.starts = now_s, 0
         flow.is_overloaded = is_overloaded = now_s - flow.late_since_s > grace_s
         late_s = wait_s * OVERLOAD_FACTOR if is_overloaded else wait_s
         for position, ticket in enumerate(flow.new):
