@@ -1,6 +1,7 @@
 """Lists of contexts: filters, the order by last message, previews and forks."""
 
 import asyncio
+import itertools
 import random
 from collections import Counter
 from contextlib import suppress
@@ -25,6 +26,7 @@ from context_node.contexts.api.searches import SearchContexts
 from context_node.contexts.api.views import ContextView, ForkedFrom
 from context_node.contexts.shard.index_terms import FIELDS_MAX
 from context_node.service import positions
+from context_node.service.search import searches
 from context_node.service.service import Service
 from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
 
@@ -350,5 +352,27 @@ def test_h5_writes_between_two_slices_neither_hide_a_match_nor_add_another_users
             found = await list_ids(service, order=order, metadata=mine, limit=2)
         await node.stop()
         assert found == ["written"]
+
+    run(check())
+
+
+def test_h5_a_search_finds_a_context_that_gets_a_message_between_two_slices(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1, maintenance=BY_HAND).start()
+        service, pauses = node.service, itertools.count(1)
+        await append(service, "oldest", "A zebra.")
+        await asyncio.sleep(0.002)  # The others are newer.
+        await asyncio.gather(*(append(service, f"other-{number}") for number in range(120)))
+
+        async def write(_: object) -> None:
+            if next(pauses) == 2:
+                await append(service, "oldest")
+
+        monkeypatch.setattr(searches, "pause", write)
+        hits = await service.searches.search_contexts(SearchContexts("zebra", "", {}))
+        await node.stop()
+        assert [hit.context_id for hit in hits.results] == ["oldest"]
 
     run(check())

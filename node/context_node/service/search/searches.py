@@ -7,7 +7,7 @@ compared. Then only the results are read for their snippets.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -363,12 +363,9 @@ async def choose_contexts(
     )
     chosen: dict[str, Chosen] = {}
     left = min(-(-CONTEXTS_MAX // shards), count_max)
-    after: Position | None = None
-    while True:
-        await pause(replica)
-        positions = await find_positions(replica, wanted, after, _CONTEXTS_PER_SLICE)
-        found = _find(replica, [context_id for _, context_id in positions])
-        for _, context_id in positions:
+    async for ids in _matching_ids(replica, wanted, left + _CONTEXTS_PER_SLICE):
+        found = _find(replica, ids)
+        for context_id in ids:
             if left <= 0:
                 return list(chosen.values()), False
             if context_id not in found or not wanted.matches(context_id, found[context_id][1]):
@@ -387,8 +384,24 @@ async def choose_contexts(
             left -= 1 + len(searched.stored) // _RANGES_PER_CONTEXT  # Those take memory too.
         if len(chosen) * shards > MANY_CONTEXTS:
             await reserve_memory(MANY_CONTEXTS_BYTES)
-        if len(positions) < _CONTEXTS_PER_SLICE:
-            return list(chosen.values()), True
+    return list(chosen.values()), True
+
+
+async def _matching_ids(
+    replica: Replica, wanted: ListFilter, listed_at_once: int
+) -> AsyncIterator[list[str]]:
+    """The ids in slices. One list should have all that are needed: a context that gets a message
+    moves to a page that was already read."""
+    after: Position | None = None
+    while True:
+        await pause(replica)
+        positions = await find_positions(replica, wanted, after, listed_at_once)
+        for start in range(0, len(positions), _CONTEXTS_PER_SLICE):
+            if start:
+                await pause(replica)
+            yield [context_id for _, context_id in positions[start : start + _CONTEXTS_PER_SLICE]]
+        if len(positions) < listed_at_once:
+            return
         after = positions[-1]
 
 
