@@ -168,7 +168,19 @@ async def measure(
 
 
 async def open_session() -> aiohttp.ClientSession:
-    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), raise_for_status=True)
+    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), raise_for_status=check)
+
+
+class Refused(Exception):
+    """A saturated node has answered with 503. The step does not count."""
+
+
+async def check(response: aiohttp.ClientResponse) -> None:
+    if response.status == 503:
+        print(f"refused: {await response.text()}", file=sys.stderr)
+        await asyncio.sleep(1)
+        raise Refused
+    response.raise_for_status()
 
 
 async def fill(http: aiohttp.ClientSession, cluster: Cluster) -> None:
@@ -243,9 +255,10 @@ async def turn(
         count = 0
         while time.monotonic() < begun + seconds:
             id = ids[count % len(ids)]
-            await step(id, next(cluster.chats[id]))
+            with contextlib.suppress(Refused):
+                await step(id, next(cluster.chats[id]))
+                count += 1
             await asyncio.sleep(pause_s)
-            count += 1
         return count
 
     before, begun = cluster.cpu_s(), time.monotonic()
