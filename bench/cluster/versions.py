@@ -1,6 +1,6 @@
 """`make bench NAME=versions REF=COMMIT`: compares the speed of this checkout with another commit.
 
-    versions.py COMMIT [node cluster steps cold] [--rounds 12] [--seconds 2]
+    versions.py COMMIT [node cluster steps cold failover] [--rounds 12] [--seconds 2]
                 [--only WORD] [--this REF]
 
 The other commit is cloned and set up in `build/versions/`, once. Nodes of both versions run at the
@@ -12,13 +12,16 @@ first of the rates (above 1, this checkout is faster), then of the servers' CPU 
 
 import argparse
 import asyncio
+import os
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -42,6 +45,7 @@ ROOT = Path(__file__).resolve().parents[2]
 STEPS = {"one agent": (1, 1, 0), "32 agents": (32, 1, 0), "10 steps a second": (1, 32, 0.1)}
 """The number of agents, that of the chats of each, and the pause after a step."""
 COLD_TOKENS = 1_000_000
+QUIET_S, ATTEMPT_S, FAILOVER_S_MAX = 3, 0.1, 30
 
 
 class Round(NamedTuple):
@@ -82,8 +86,8 @@ def compare(name: str, this: Callable[[], Round], other: Callable[[], Round], ro
     rates = [ours.rate / theirs.rate for ours, theirs in pairs]
     costs = [ours.cpu_us / theirs.cpu_us for ours, theirs in pairs]
     print(
-        f"{name:<38} {statistics.median(ours.rate for ours, _ in pairs):>9,.0f}/s "
-        f"{statistics.median(theirs.rate for _, theirs in pairs):>9,.0f}/s   "
+        f"{name:<38} {statistics.median(ours.rate for ours, _ in pairs):>9,.1f}/s "
+        f"{statistics.median(theirs.rate for _, theirs in pairs):>9,.1f}/s   "
         f"{statistics.median(rates):5.2f}  [{min(rates):.2f}, {max(rates):.2f}]   "
         f"{statistics.median(costs):5.2f}  [{min(costs):.2f}, {max(costs):.2f}]",
         flush=True,
@@ -235,12 +239,52 @@ class ColdChat:
         self._base = response["window"]["base"]
 
 
+def compare_failovers(
+    this: Path, other: Path, folder: Path, only: str, rounds: int, _seconds: int
+) -> None:
+    """Compare how soon an idle shard takes an append after its leader has fallen silent."""
+    if only not in (name := "an append after a leader hangs"):
+        return
+    conversations = read_conversations(SAMPLE)
+    with (
+        scaling.started(folder / "failover", 3, [], conversations, this) as ours,
+        scaling.started(folder / "other-failover", 3, [], conversations, other) as theirs,
+    ):
+        compare(name, partial(fail_over, ours), partial(fail_over, theirs), rounds)
+
+
+def fail_over(cluster: scaling.Cluster) -> Round:
+    def append(node: int, timeout_s: float) -> int:
+        """Returns the leader."""
+        url = f"{cluster.urls[node]}/v1/contexts/chat/messages?create=true"
+        body = b'{"message": {"role": "user", "content": "Hi"}}'
+        request = Request(url, body, {"Content-Type": "application/json"})
+        with urlopen(request, timeout=timeout_s) as response:
+            return int(response.headers["X-Context-Leader"].removeprefix("n"))
+
+    time.sleep(QUIET_S)  # The last leader may get its shards back.
+    leader = append(0, FAILOVER_S_MAX)
+    time.sleep(1)
+    before_s, begun = sum(cluster.cpu_s()), time.monotonic()
+    os.kill(cluster.pids[leader], signal.SIGSTOP)
+    try:
+        while time.monotonic() < begun + FAILOVER_S_MAX:
+            with suppress(OSError):
+                append((leader + 1) % len(cluster.urls), ATTEMPT_S)
+                took_s = time.monotonic() - begun
+                return Round(1 / took_s, 1e6 * (sum(cluster.cpu_s()) - before_s))
+        raise SystemExit(f"No other node has taken over within {FAILOVER_S_MAX} s.")
+    finally:
+        os.kill(cluster.pids[leader], signal.SIGCONT)
+
+
 def main() -> int:
     kinds = {
         "node": compare_nodes,
         "cluster": compare_clusters,
         "steps": compare_steps,
         "cold": compare_cold_steps,
+        "failover": compare_failovers,
     }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
