@@ -48,13 +48,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--alone", action="store_true", help="without the other fronts")
     options = parser.parse_args()
+    rows = [
+        "| history | front | CPU for a response | added to the first token |",
+        "| --- " * 4 + "|",
+    ]
     with (
         server([sys.executable, str(HERE / "instant_model.py")], "/health") as model,
         running_fronts(model.url, is_alone=options.alone) as fronts,
         httpx.Client(timeout=120, trust_env=False) as http,
     ):
-        print("| history | front | CPU for a response | added to the first token |")
-        print("| --- | --- | --- | --- |")
         for size in SIZES:
             said = history(size)
             rounds = [
@@ -64,7 +66,10 @@ def main() -> None:
                 cpu_ms, first_ms = (
                     1e3 * statistics.median(at) for at in zip(*figures, strict=True)
                 )
-                print(f"| {size:,} tokens | {front.name} | {cpu_ms:.1f} ms | {first_ms:.1f} ms |")
+                rows.append(
+                    f"| {size:,} tokens | {front.name} | {cpu_ms:.1f} ms | {first_ms:.1f} ms |"
+                )
+    print("\n".join(rows))  # After the log lines of the other fronts.
 
 
 @contextmanager
