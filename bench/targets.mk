@@ -9,7 +9,7 @@ bench-report: setup ## Compare Context Store with what teams build instead, and 
 bench-step: setup ## Compare an agent's step, an append and its window, with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python")
 	$(WITH) postgres,node $(BIN)/python bench/report/report.py --parts step --page build/report/step.md $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick)
+bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick; medians with ARGS="--turns 6")
 	$(BIN)/python bench/cluster/overload.py $(ARGS)
 
 bench-uploads: setup ## Measure small appends on three nodes with and without uploads of 10 MB, and count elections (2.5 min)
@@ -21,7 +21,7 @@ bench-versions: setup ## Compare the speed of this checkout with another commit 
 bench-start: setup ## Compare the CPU time and the memory of a node's start with another commit (REF=COMMIT; 1 min)
 	$(BIN)/python bench/cluster/start.py $(or $(REF),HEAD) $(ARGS)
 
-bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under equal CPU quotas, and plot it (needs root; DATA=FILE for your conversations; 4 min, 2 min with ARGS=--quick)
+bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under equal CPU quotas, and plot it (needs root; DATA=FILE for your conversations; 7 min, 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/scaling.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 bench-memory: setup ## Measure the memory of a node with 100,000 contexts, and during an import of 1,000,000 messages (10 min)
