@@ -12,6 +12,7 @@ import pytest
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.tenants import Tenant
+from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store
 from support.gateway.gateways import Gateway, announced_url, context_of, error_of, running_gateway
 from support.gateway.model_server import KEY, Model, Step, call, end, text
@@ -167,8 +168,10 @@ def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
             chain = Chain(Tenant(client, "acme:", has_key=True), name)
             before = await chain.get()
             await chain.context.delete(purge=True)
-            with pytest.raises(NotFound):
+            with pytest.raises(NotFound) as gone:
                 await writes.configure(chain, {"instructions": "Ana likes tea."}, before)
+            error = as_api_error(gone.value)
+            assert (error.status, error.body()["code"]) == (404, "not_found")
 
     asyncio.run(check())
     assert not [*store.list(name, status="any")]

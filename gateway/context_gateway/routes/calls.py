@@ -57,6 +57,8 @@ def as_api_error(error: Exception) -> ApiError:
             return Overflow("Shorten the instructions or the tools.", None)
         case contextstore.NotFound(code="policy_not_found"):
             return ApiError(500, error.code, f"The gateway's --policy is wrong. {error.message}")
+        case contextstore.NotFound() | contextstore.Deleted():
+            return ApiError(404, "not_found", "The chat was deleted during this request.")
         case contextstore.RateLimited():
             return ApiError(429, "rate_limit_exceeded", error.message, None, "1")
         case contextstore.Unavailable():
