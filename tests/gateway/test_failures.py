@@ -11,9 +11,10 @@ import pytest
 
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
+from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Tenant
 from context_gateway.routes.calls import as_api_error
-from contextstore import AsyncStore, NotFound, Store
+from contextstore import AsyncStore, NotFound, Store, Window
 from support.gateway.gateways import Gateway, announced_url, context_of, error_of, running_gateway
 from support.gateway.model_server import KEY, Model, Step, call, end, text
 from support.machine.waiting import wait_until
@@ -175,6 +176,39 @@ def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
 
     asyncio.run(check())
     assert not [*store.list(name, status="any")]
+
+
+@pytest.mark.parametrize("route", ["PUT", "switch"])
+def test_a_window_has_its_own_instructions_if_a_response_shows_another_gateways_write(
+    gateway: Gateway, node: RunningNode, keys: dict[str, str], route: str
+):
+    name, others = context_of(gateway.ask("One")), [{"instructions": "Theirs"}]
+
+    class Overtaken(httpx.AsyncHTTPTransport):
+        """The node applies another PUT before it describes the context."""
+
+        async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+            response = await super().handle_async_request(request)
+            written = "PUT" if request.url.path.endswith(name) else "switch"
+            if not others or request.method == "GET" or written != route:
+                return response
+            await response.aclose()
+            async with AsyncStore(node.url, keys["acme"]) as other:
+                info = await other.request("PUT", f"/v1/contexts/acme:{name}", others.pop())
+            return httpx.Response(200, json=info)
+
+    async def read() -> Window:
+        http = httpx.AsyncClient(transport=Overtaken())
+        async with AsyncStore(node.url, keys["acme"], prefix="acme:", http=http) as client:
+            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            settings = {"instructions": "Mine"}
+            if route == "PUT":
+                place = Place(chain, 0, [{"type": "message", "role": "user", "content": "Two"}], "")
+                return (await writes.open_window(chain, place, settings)).window
+            opened = writes.Opened(0, 1, Window({}), [])
+            return (await writes.reopen_window(chain, opened, settings, None)).window
+
+    assert asyncio.run(read()).messages[0]["content"] == "Mine" and not others
 
 
 def test_a_new_chain_expires_only_until_it_has_a_response(

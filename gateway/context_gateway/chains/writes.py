@@ -1,7 +1,8 @@
 """Stores the input of a response and gets its window, and later stores its output.
 
 Instructions and tools belong to one request, but are settings of a whole context. So each window
-is read on the condition that nothing has changed since the settings were compared.
+is read on the condition that nothing has changed since the settings were compared. The response to
+a PUT or a switch describes the context as it is by then, perhaps after another gateway's write.
 """
 
 import asyncio
@@ -35,12 +36,11 @@ class Opened:
     items: Sequence[Json]
 
 
-async def configure(chain: Chain, settings: Json, before: Json | None = None) -> Known:
+async def configure(chain: Chain, settings: Json, before: Json | None = None) -> None:
     """Create the context, or change these members of the one that `before` describes. Raises
     `NotFound` if that is purged."""
-    known = Known((await _put(chain, settings, before))["version"], settings)
-    chain.remember(known)
-    return known
+    info = await _put(chain, settings, before)
+    chain.remember(Known(info["version"], settings) if before is None else None)
 
 
 async def keep(chain: Chain) -> None:
@@ -220,13 +220,15 @@ async def _read(chain: Chain, head_seq: int, settings: Json, budget: int | None)
         chain.remember(None)
         version = (await _settled(chain, settings)).version
         try:
-            version = (await chain.context.switch_branch(head=head_seq, if_version=version)).version
+            await chain.context.switch_branch(head=head_seq, if_version=version)
+            chain.remember(None)
+            version = (await _settled(chain, settings)).version
             window = await chain.context.window("openai", budget=budget, if_version=version)
         except Conflict as conflict:
             await _pause(conflict)
         else:
-            chain.remember(Known(version, settings))
-            return window
+            if window.body["head_seq"] == head_seq:
+                return window
     raise _busy()
 
 
@@ -234,12 +236,16 @@ async def _settled(chain: Chain, settings: Json) -> Known:
     """Give the context these settings, unless it had them at the version that is known."""
     if (known := chain.known) is not None and _has(known.settings, settings):
         return known
-    if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
-        raise Deleted("The context is deleted.")
-    if not _has(info, settings):
-        return await configure(chain, settings, info)
-    chain.remember(known := Known(info["version"], settings))
-    return known
+    info, version_before = await chain.get(), None
+    for _ in range(ATTEMPTS):
+        if info["status"] != "active":  # A PUT would restore it.
+            raise Deleted("The context is deleted.")
+        # The store may show a setting in another form. Then a repeated PUT changes nothing.
+        if _has(info, settings) or info["version"] == version_before:
+            chain.remember(known := Known(info["version"], settings))
+            return known
+        version_before, info = info["version"], await _put(chain, settings, info)
+    raise _busy()
 
 
 def _has(present: Json, settings: Json) -> bool:
