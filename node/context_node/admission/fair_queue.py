@@ -38,8 +38,8 @@ JOBS_MAX = 8
 """Number of a flow's requests between two slices or in threads at which it starts no more."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""Rates of a flow's refusals and of their bodies above which `retry_after_s` grows. Refusing a
-small append takes about half as long as serving it."""
+"""Rates of a flow's refusals and of their bodies above which `retry_after_s` grows, because
+refusing takes time too."""
 REJECTED_SHARE = 0.1
 """A flow whose requests start fast may have more refusals: this share of its starts."""
 RETRY_AFTER_S_MAX = 10
