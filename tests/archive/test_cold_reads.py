@@ -21,11 +21,13 @@ from context_node.contexts.api.requests import (
     Append,
     ChooseBranch,
     Compact,
+    PatchMetadata,
     PolicyChoice,
     PutContext,
     ReadWindow,
 )
 from context_node.service import history as node_history
+from context_node.service.streams import subscriptions
 from support.archive import archive_rows
 from support.archive.archive_calls import archived, history, metric
 from support.archive.postgres import PostgresServer
@@ -226,6 +228,25 @@ def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
                         await asyncio.sleep(0.1)
             assert len(page.messages) == 31
             await node.archived()
+
+    run(check())
+
+
+def test_a_stream_has_all_trimmed_messages_also_if_a_patch_has_made_one_smaller(
+    dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscriptions, "BYTES_PER_PULL", 4_000)
+
+    async def check() -> None:
+        async with archived_node(tmp_path, dsn, tail_keep=5, cache_bytes=0) as node:
+            large = message(metadata={"draft": "x" * 5_000})
+            await node.service.appends.append("talk", Append([large], create=True))
+            await filled(node, 29)
+            await node.service.writes.patch_message_metadata(
+                "talk", 1, PatchMetadata({"draft": None})
+            )
+            frames = await replay(node.service, "talk", 0)
+            assert [seq for seq, _ in frames] == list(range(1, 31))
 
     run(check())
 

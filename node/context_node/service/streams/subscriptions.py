@@ -183,7 +183,8 @@ class Subscription:
             if self._cold is not None:
                 (first, upto), self._cold = self._cold, None
                 self._reading_upto = upto
-                self._take(await self._read_cold(first, upto), upto)
+                rows = await self._read_cold(first, upto)
+                self._take(rows, rows[-1][0] if rows else upto)
                 self._reading_upto = 0
                 continue
             if self._is_over:
@@ -284,12 +285,13 @@ class Subscription:
             return False
         return True
 
-    async def _read_cold(self, first: int, last: int) -> Iterable[BodyRow]:
+    async def _read_cold(self, first: int, last: int) -> list[BodyRow]:
+        """The first messages of the range, up to `BYTES_PER_PULL` without their patches."""
         if (context := self._context()) is None:
-            return ()
+            return []
         replica, ranges = self._replica, [(first, last)]
         rows = await self._histories.read(replica, context, ranges, bytes_max=BYTES_PER_PULL)
-        return with_patches(replica, context, rows)
+        return list(with_patches(replica, context, rows))
 
     def _context(self) -> Context | None:
         """None after a purge. The subscription does not keep the context in memory."""
