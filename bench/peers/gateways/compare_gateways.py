@@ -1,9 +1,10 @@
 """`make bench NAME=gateway`: the cost of one streamed response, beside agentic-api and OGX.
 
-Each front holds a chain with real messages, which came in ten requests. Then it takes short turns
-by `previous_response_id`, from a model that answers at once. The CPU time is that of all its
-processes, with the node. The figures are the medians of rounds that alternate between the fronts.
-The time to the first token is that above a direct call of the model with the same history.
+Each front holds a chain with real messages, which came two at a time. Each round continues that
+chain with short turns by `previous_response_id`, from a model that answers at once. The CPU time is
+that of all the front's processes, with the node. The figures are the medians of rounds that
+alternate between the fronts. The time to the first token is that above a direct call of the model
+with the same history.
 """
 
 import argparse
@@ -14,6 +15,8 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from copy import copy
+from dataclasses import dataclass
 from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,7 +34,7 @@ from support.machine.environments import Environment
 
 HERE = Path(__file__).resolve().parent
 PEERS = Environment("peers/gateways", "bench/peers/gateways/requirements.lock", "newest-python")
-SIZES, REQUESTS, WARM_TURNS = (7_000, 100_000), 10, 3
+SIZES, WARM_TURNS = (7_000, 100_000), 3
 Json = dict[str, Any]
 
 
@@ -41,6 +44,24 @@ class Front(NamedTuple):
     servers: Sequence[Server]
     """The first takes the requests."""
     turns: int = 40
+
+
+@dataclass
+class Chat:
+    http: httpx.Client
+    front: Front
+    previous_id: str | None = None
+
+    def turn(self, items: object) -> float:
+        """Returns the seconds until the first token."""
+        body: Json = {"model": self.front.model, "stream": True, "store": True, "input": items}
+        if self.previous_id:
+            body["previous_response_id"] = self.previous_id
+        url = f"{self.front.servers[0].url}/v1/responses"
+        first_s, last = stream(self.http, url, body, "output_text.delta")
+        assert last["type"] == "response.completed", last
+        self.previous_id = last["response"]["id"]
+        return first_s
 
 
 def main() -> None:
@@ -59,8 +80,12 @@ def main() -> None:
     ):
         for size in SIZES:
             said = history(size)
+            chats = [Chat(http, front) for front in fronts]
+            for chat in chats:
+                for start in range(0, len(said), 2):
+                    chat.turn(said[start : start + 2])
             rounds = [
-                [measure(http, one, model, said) for one in fronts] for _ in range(options.rounds)
+                [measure(copy(chat), model, said) for chat in chats] for _ in range(options.rounds)
             ]
             for front, figures in zip(fronts, zip(*rounds, strict=True), strict=True):
                 cpu_ms, first_ms = (
@@ -106,33 +131,20 @@ def history(tokens: int) -> list[Json]:
         for message in conversation["messages"]
         if message["role"] != "system" and message.get("content")
     )
-    while tokens > 0:
-        said.append({"role": ("user", "assistant")[len(said) % 2], "content": next(texts)})
+    while tokens > 0 or len(said) % 2:
+        said.append({"role": ("assistant", "user")[len(said) % 2], "content": next(texts)})
         tokens -= count(said[-1]["content"])
     return said
 
 
-def measure(
-    http: httpx.Client, front: Front, model: Server, said: list[Json]
-) -> tuple[float, float]:
+def measure(chat: Chat, model: Server, said: list[Json]) -> tuple[float, float]:
     """The CPU time for a response, and the median time that it adds to the first token."""
-    body: Json = {"model": front.model, "stream": True, "store": True}
-
-    def turn(items: object) -> float:
-        url = f"{front.servers[0].url}/v1/responses"
-        first_s, last = stream(http, url, {**body, "input": items}, "output_text.delta")
-        assert last["type"] == "response.completed", last
-        body["previous_response_id"] = last["response"]["id"]
-        return first_s
-
-    step = (len(said) // REQUESTS + 2) // 2 * 2
-    for start in range(0, len(said), step):
-        turn([*said[start : start + step], {"role": "user", "content": "Go on."}])
+    http, front = chat.http, chat.front
     for number in range(WARM_TURNS):
-        turn(f"Is seat {number} free?")
+        chat.turn(f"Is seat {number} free?")
     time.sleep(1)  # Work that the long requests have left, and below that of the turns.
     before_s = sum(each.cpu_s() for each in front.servers)
-    waits = [turn(f"When does flight {number} leave?") for number in range(front.turns)]
+    waits = [chat.turn(f"When does flight {number} leave?") for number in range(front.turns)]
     time.sleep(1)
     cpu_s = sum(each.cpu_s() for each in front.servers) - before_s
     assert http.get(f"{model.url}/size").json() > sum(len(each["content"]) for each in said)
