@@ -38,6 +38,22 @@ async def test_a_patch_has_only_what_is_new(tmp_path: Path) -> None:
         assert (await api.get(WINDOW, known)).status == 304
 
 
+async def test_without_segments_a_patch_does_not_grow_with_the_gaps(tmp_path: Path) -> None:
+    record = {"role": "assistant", "parts": [{"type": "data-record", "data": {}}]}
+    turns = [text("Hi"), text("Hello", "assistant"), record] * 100
+    async with node_api(tmp_path) as api:
+        await api.call("POST", f"{MESSAGES}?create=true", {"messages": turns})
+        first = (await api.get(f"{WINDOW}&segments=false&base=none")).json
+        read = {"format": "anthropic", "segments": False, "base": first["base"]}
+
+        step = await api.call("POST", MESSAGES, {"messages": turns[:4], "window": read})
+
+        whole = (await api.get(WINDOW)).json
+        assert len(whole["segments"]) > 200 and len(whole["omitted"]) > 100
+        assert patched(first, step.json["window"]) == whole | {"segments": [], "omitted": []}
+        assert len(step.body) < 1_500
+
+
 async def test_a_base_that_names_nothing_in_the_window_gets_all_of_it(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         await appended(api, "c1", 3)

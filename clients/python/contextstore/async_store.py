@@ -579,6 +579,7 @@ class AsyncContext:
         if_version: int | None = None,
         at_version: int | None = None,
         explain: bool = False,
+        segments: bool = True,
     ) -> Window:
         """The input for the model, as the arguments of its SDK (`GET /contexts/{id}/context`).
 
@@ -594,12 +595,14 @@ class AsyncContext:
             if_version: The version that the window must have.
             at_version: Gives the window as it was at this version.
             explain: Adds `explanation`: what became of each message, and why.
+            segments: With False, the window does not list the gaps in the history, in `segments`
+                and `omitted`. That is faster in a chat with many edits or hidden messages.
 
         Raises:
             NotFound: The context has not begun.
             Conflict: The window does not have `if_version`.
         """
-        read = WindowRead(format, model or self._model, model_family, budget)
+        read = WindowRead(format, model or self._model, model_family, budget, segments)
         return await self._store._run(self._calls.window(read, if_version, at_version, explain))
 
     async def step(
@@ -611,6 +614,7 @@ class AsyncContext:
         model_family: str | None = None,
         budget: int | None = None,
         explain: bool = False,
+        segments: bool = True,
         message_format: str | None = None,
         if_version: int | None = None,
         if_seq: int | None = None,
@@ -624,13 +628,13 @@ class AsyncContext:
             window = await chat.step("openai", answer, *results, window=window)
 
         The result of the append is the window's `appended`. `format`, `model`, `model_family`,
-        `budget` and `explain` are as in `window`. The other arguments and errors are those of
-        `append`, whose `format` is `message_format` here.
+        `budget`, `explain` and `segments` are as in `window`. The other arguments and errors are
+        those of `append`, whose `format` is `message_format` here.
 
         Raises:
             WindowNotRead: The messages are appended, but there is no window.
         """
-        read = WindowRead(format, model or self._model, model_family, budget)
+        read = WindowRead(format, model or self._model, model_family, budget, segments)
         return await self._store._run(
             self._calls.step(
                 messages,

@@ -186,8 +186,8 @@ export class Context {
     messages: object,
     options: StepOptions = {},
   ): Promise<Window<F> & { appended: AppendResponse }> {
-    const { model, modelFamily, budget, explain, ...others } = options;
-    const wanted = { model, modelFamily, budget, explain };
+    const { model, modelFamily, budget, explain, segments, ...others } = options;
+    const wanted = { model, modelFamily, budget, explain, segments };
     const { fields, key, held } = this.prepareRead(format, wanted);
     const asked = { ...fields, explain, base: held?.base };
     const { window: patch, ...appended } = await this.post(messages, others, asked);
@@ -314,6 +314,7 @@ export class Context {
       model: options.model ?? this.model,
       model_family: options.modelFamily,
       budget_tokens: options.budget,
+      segments: options.segments,
     };
     // Windows of different budgets share one place.
     const key = this.id + buildQuery({ ...fields, budget_tokens: options.budget && 1 });

@@ -31,6 +31,11 @@ export interface WindowOptions {
   atVersion?: number;
   /** Adds `explanation`: what became of each message, and why. */
   explain?: boolean;
+  /**
+   * With `false`, the window does not list the gaps in the history, in `segments` and `omitted`.
+   * That is faster in a chat with many edits or hidden messages.
+   */
+  segments?: boolean;
 }
 
 /** Messages as the SDK of a format has them. */

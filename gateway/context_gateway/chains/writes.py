@@ -3,6 +3,8 @@
 Instructions and tools belong to one request, but are settings of a whole context. So each window
 is read on the condition that nothing has changed since the settings were compared. The response to
 a PUT or a switch describes the context as it is by then, perhaps after another gateway's write.
+
+Windows are read without `segments`, in which each record of a response would be a gap.
 """
 
 import asyncio
@@ -192,7 +194,12 @@ async def _step(chain: Chain, parent_seq: int, batch: list[Json], known: Known) 
     has written too; then `known` is forgotten."""
     try:
         window = await chain.context.step(
-            "openai", batch, message_format=FORMAT, parent=parent_seq, if_version=known.version
+            "openai",
+            batch,
+            message_format=FORMAT,
+            parent=parent_seq,
+            if_version=known.version,
+            segments=False,
         )
     except Conflict as conflict:
         chain.remember(None)
@@ -223,7 +230,9 @@ async def _read(chain: Chain, head_seq: int, settings: Json, budget: int | None)
             await chain.context.switch_branch(head=head_seq, if_version=version)
             chain.remember(None)
             version = (await _settled(chain, settings)).version
-            window = await chain.context.window("openai", budget=budget, if_version=version)
+            window = await chain.context.window(
+                "openai", budget=budget, if_version=version, segments=False
+            )
         except Conflict as conflict:
             await _pause(conflict)
         else:

@@ -45,6 +45,7 @@ def window_metadata(
     about_model: Mapping[str, Any] | None = None,
     extra_tokens: int = 0,
     preamble: Preamble = NO_PREAMBLE,
+    has_segments: bool = True,
 ) -> WindowMetadata:
     """What a window says besides its messages. Providers count `extra_tokens` more than its
     messages, with the `preamble`. The budget of `plan` leaves room for them."""
@@ -65,7 +66,9 @@ def window_metadata(
         token_count=used_tokens,
         needs_compaction=needs_compaction(window, plan),
         over_budget=reason is not None,
-        segments=segments(window.extents or to_extents(window.items), last_seq),
+        segments=segments(window.extents or to_extents(window.items), last_seq)
+        if has_segments
+        else [],
         prefix_hash=digest,
         stable_through_seq=window.stable_seq,
         rewritten_version=window.rewritten_version,

@@ -55,6 +55,7 @@ class WindowRead(NamedTuple):
     model: str | None
     model_family: str | None
     budget_tokens: int | None
+    segments: bool = True
 
     def key(self, context_id: str) -> Key:
         """For the cache. Windows of different budgets share one place."""
@@ -255,6 +256,7 @@ class ContextCalls:
         held = self._windows.get(read.key(self._id)) if at_version is None else None
         query = {
             **read._asdict(),
+            "segments": str(read.segments).lower(),
             "if_version": if_version,
             "at_version": at_version,
             "explain": "true" if explain else None,

@@ -121,6 +121,7 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """On which side to take the nearest version if `at_version` is gone."""
     has_references: bool = False
     """Whether references stand in place of files."""
+    has_segments: bool = True
 
 
 class NewText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):

@@ -169,9 +169,14 @@ def _window_read(call: Call, wanted: WindowBody) -> ReadWindow:
     require(call.identity, Scope.READ, "An append that returns the window also")
     format = "parts" if wanted.format is None else wanted.format
     check_format(format, "window.format")
-    explain = wanted.explain is True
     return ReadWindow(
-        format, wanted.model, wanted.model_family, wanted.budget_tokens, explain, wanted.base
+        format=format,
+        model=wanted.model,
+        model_family=wanted.model_family,
+        budget_tokens=wanted.budget_tokens,
+        explain=wanted.explain is True,
+        base=wanted.base,
+        has_segments=wanted.segments is not False,
     )
 
 

@@ -62,6 +62,7 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
         nearest=query.nearest,
         local=None if is_about_past else query.local,
         has_references=query.media == "reference",
+        has_segments=query.segments,
     )
     window = await call.service.windows.window(context_id, read)
     if not is_about_past:

@@ -94,6 +94,7 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     model_family: ModelFamily | None = None
     budget_tokens: Budget | None = None
     explain: bool | None = None
+    segments: bool | None = None
     base: Base | None = None
 
 

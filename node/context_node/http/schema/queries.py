@@ -132,6 +132,9 @@ class WindowQuery(MessageQuery, frozen=True):
     """If `at_version` is gone, read the nearest version on this side."""
     explain: bool = False
     """Add `explanation`: what became of each message, and why."""
+    segments: bool = True
+    """With `false`, `segments` is empty, and `omitted` lacks the messages that never were in the
+    window. A patch then does not grow with the gaps in the history."""
     model: Annotated[str, Meta(max_length=200)] | None = None
     """The model that will get the window. If it is not the context's and takes less, the window is
     fitted to it."""

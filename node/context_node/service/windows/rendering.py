@@ -83,6 +83,7 @@ class Variant(NamedTuple):
     is_fitted: bool = False
     references_to: str | None = None
     """With the id of its context, the window has references in place of files."""
+    has_segments: bool = True
 
     def other_model(self, metadata: WindowMetadata) -> str | None:
         """The real name of the read's model, unless that is the context's own."""

@@ -113,6 +113,7 @@ class WindowView(msgspec.Struct):
     sealed_count: int
     format: str = "parts"
     """Of the read. The cost of the tools may depend on it."""
+    has_segments: bool = True
 
     def copy(self) -> "WindowView":
         """The view as it is now."""
@@ -132,6 +133,7 @@ class WindowView(msgspec.Struct):
             about_model=model_members(self.meta.config),
             extra_tokens=extra_tokens(self.meta),
             preamble=self.preamble,
+            has_segments=self.has_segments,
         )
 
 
@@ -331,10 +333,13 @@ class WindowReads(Operations):
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
         """As `window`, from what this replica has applied."""
         cache = self.cache
-        references_to = context_id if request.has_references else None
-        is_fitted = request.budget_tokens is not None
         variant = Variant(
-            request.format, request.model, request.model_family, is_fitted, references_to
+            request.format,
+            request.model,
+            request.model_family,
+            is_fitted=request.budget_tokens is not None,
+            references_to=context_id if request.has_references else None,
+            has_segments=request.has_segments,
         )
         if request.at_version is None:
             entry = cache.entry(replica.shard, context_id, variant)
@@ -450,7 +455,8 @@ class WindowReads(Operations):
             view = await _nearest_view(read_at, request.at_version, request.nearest)
         else:
             view = present_view(replica, context, items_max)
-        view.format, stored = request.format, view.preamble.sizes
+        view.format, view.has_segments = request.format, request.has_segments
+        stored = view.preamble.sizes
         sizes = stored.sent_in(view.format)
         is_fitted = budget_tokens is not None or sizes is not stored
         if is_fitted:
