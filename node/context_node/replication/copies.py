@@ -8,9 +8,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from context_node.contexts.apply.machine import CommandOutcome, Machine
+from context_node.contexts.apply.machine import Machine
 from context_node.contexts.shard.commands import Command
 from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.shard_state import CommandOutcome
 from context_node.contexts.window.items import Item
 from context_node.replication.command_needs import found_for, load_context, without_references
 from context_node.storage.state.rows import read_machine

@@ -28,7 +28,7 @@ from context_node.contexts.apply.long_windows import (
     has_long_history,
     has_long_window,
 )
-from context_node.contexts.apply.machine import CommandOutcome, Machine
+from context_node.contexts.apply.machine import Machine
 from context_node.contexts.apply.references import Returning, by_reference
 from context_node.contexts.shard.commands import (
     NEWEST,
@@ -51,7 +51,7 @@ from context_node.contexts.shard.context import (
     RowsGone,
     WindowLoad,
 )
-from context_node.contexts.shard.shard_state import Event
+from context_node.contexts.shard.shard_state import CommandOutcome, Event
 from context_node.contexts.window.ranges import Range
 from context_node.raft import (
     CommittedEntry,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from context_node.contexts.api.errors import Stale, Unprocessable
-from context_node.contexts.api.results import Appended, CommandResult
+from context_node.contexts.api.results import Appended
 from context_node.contexts.api.usage import add_usage
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import (
@@ -52,7 +52,7 @@ from context_node.contexts.shard.message_ids import (
 from context_node.contexts.shard.open_messages import OpenMessage
 from context_node.contexts.shard.policies import first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.shard_state import Event, ShardState, not_found
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.contexts.window.items import (
     MARKER,
     SYSTEM_ROLES,
@@ -116,9 +116,7 @@ class Thinking(NamedTuple):
         )
 
 
-def append(
-    state: ShardState, index: int, command: AppendMessages, found: Found
-) -> tuple[CommandResult, Event | None]:
+def append(state: ShardState, index: int, command: AppendMessages, found: Found) -> CommandOutcome:
     """Apply an append. Raises an `ApiError`; the state is then unchanged."""
     context = state.contexts.get(command.context_id)
     check_messages_to_append(command.messages)
@@ -168,9 +166,7 @@ def append(
     return _join(state, context, command, [])
 
 
-def _branch_off(
-    state: ShardState, context: Context, command: AppendMessages
-) -> tuple[CommandResult, Event | None]:
+def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
     """Append behind a message that may not be the newest. If it is not the head either, a switch
     comes first, with a version of its own."""
     meta, switch = context.meta, None
@@ -194,7 +190,7 @@ def _branch_off(
 
 def _grow(
     state: ShardState, context: Context, command: AppendMessages, growth: Growth
-) -> tuple[CommandResult, Event | None]:
+) -> CommandOutcome:
     """Replace an open message, and append the new messages that follow it in the command."""
     check_active(context)
     meta, window, (rows, position) = context.meta, context.window, growth
@@ -358,7 +354,7 @@ def _join(
     late: list[int],
     former: Former | None = None,
     resent: Resent | None = None,
-) -> tuple[CommandResult, Event | None]:
+) -> CommandOutcome:
     """Carry out an append that was checked. `late` are the seqs of calls that have returned to the
     window."""
     meta, window = context.meta, context.window

@@ -15,7 +15,7 @@ from context_node.contexts.shard.commands import AppendMessages, CountCuts, Grow
 from context_node.contexts.shard.context import Context, IdRow, rowid
 from context_node.contexts.shard.message_ids import find_revision, with_delta
 from context_node.contexts.shard.open_messages import OPEN_MS
-from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.shard_state import CommandOutcome, ShardState
 from context_node.contexts.shard.splices import spliced
 from context_node.contexts.window.items import info_decoder, info_encoder
 
@@ -45,9 +45,7 @@ def check_base(
     return None
 
 
-def grow(
-    state: ShardState, index: int, command: GrowMessage, found: Found
-) -> tuple[CommandResult, Event | None]:
+def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> CommandOutcome:
     """Apply a delta. Raises an `ApiError`; the state is then unchanged."""
     context = state.existing(command)
     if context.meta.incarnation != command.incarnation:

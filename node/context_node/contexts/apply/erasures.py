@@ -31,7 +31,12 @@ from context_node.contexts.shard.context import Context, ContextMeta, Preview, r
 from context_node.contexts.shard.erasures import Erasure, all_redacted, erased_seqs, redacted
 from context_node.contexts.shard.hiding import may_reveal
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
-from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event, not_found
+from context_node.contexts.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+    not_found,
+)
 from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
     Edited,
@@ -325,9 +330,7 @@ def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
     return any(first <= seq <= last for first, last in held_ranges(extents) for seq in seqs)
 
 
-def erase(
-    state: ShardState, command: EraseMessage, found: Found
-) -> tuple[CommandResult, Event | None]:
+def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
     """Apply an erasure. Raises an `ApiError`; the state is then unchanged."""
     context = state.existing(command)
     meta, rows = context.meta, found.rows

@@ -6,7 +6,7 @@ Invariant: a context holds a file only if all of its content has gone through th
 from collections.abc import Iterable, Sequence
 
 from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.api.results import CommandResult, Done
+from context_node.contexts.api.results import Done
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.file_state import (
     EndUpload,
@@ -17,15 +17,13 @@ from context_node.contexts.shard.file_state import (
     Upload,
     chunk_count,
 )
-from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState
 from context_node.contexts.window.items import FileRef
 
 INTERRUPTED = "The upload of a file was interrupted, and nothing was written; retry."
 
 
-def apply_file_command(
-    state: ShardState, command: FileCommand
-) -> tuple[CommandResult, Event | None]:
+def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcome:
     """Raises `Unavailable` for a chunk whose upload has ended."""
     match command:
         case StoreChunk():

@@ -48,7 +48,7 @@ from context_node.contexts.shard.loads import (
 from context_node.contexts.shard.past_windows import restored_record, rewrite_record
 from context_node.contexts.shard.policies import parse_policy
 from context_node.contexts.shard.retention import held
-from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState
 from context_node.contexts.window.items import LIVE
 from context_node.contexts.window.preambles import NO_PREAMBLE, decode_preamble
 
@@ -99,9 +99,7 @@ def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upl
     return load if part.number > load.parts else None
 
 
-def finish_load(
-    state: ShardState, index: int, command: FinishLoad, found: Found
-) -> tuple[CommandResult, Event | None]:
+def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found) -> CommandOutcome:
     """Create the context of a load. Raises `ContextExists`, `Stale` if the load has ended, and the
     errors of `_check_policy`."""
     if (present := state.contexts.get(command.context_id)) is not None:
@@ -247,7 +245,7 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> Comma
     return Done()
 
 
-def end_restore(state: ShardState, command: EndRestore) -> tuple[CommandResult, Event | None]:
+def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
     """Raises the errors of `is_restoring` and `waiting_load`."""
     last = LoadPart(command.backup, command.parts + 1, [])
     if not is_restoring(state.restore, command.backup) or not waiting_load(state, last, None):

@@ -9,7 +9,6 @@ if it switches the branch.
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -110,17 +109,8 @@ from context_node.contexts.shard.policies import (
     numbered_policy,
 )
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
-from context_node.contexts.shard.shard_state import Event, ShardState, not_found
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
-
-
-class CommandOutcome(NamedTuple):
-    """What applying a command gives."""
-
-    result: CommandResult
-    """For the client that sent the command. An error is a result too."""
-    event: Event | None
-    """For the subscribers of the context; None if there is nothing to report."""
 
 
 class Machine(ShardState):
@@ -140,25 +130,23 @@ class Machine(ShardState):
             ):
                 check_basis(context, command.basis)
             if type(command) is AppendMessages:
-                return CommandOutcome(*append(self, index, command, found))
+                return append(self, index, command, found)
             context = (
                 self.contexts.get(command.context_id)
                 if isinstance(command, ContextCommand)
                 else None
             )
             before = shared_state(context)
-            outcome = CommandOutcome(*self._apply_other(index, command, found))
+            outcome = self._apply_other(index, command, found)
             if context is not None and before is not None:
                 note_withdrawal(self, index, context, before)
             return outcome
         except RowsGone:
             raise  # the database is damaged; other replicas have another result
         except ApiError as error:
-            return CommandOutcome(to_result(error), None)
+            return to_result(error), None
 
-    def _apply_other(
-        self, index: int, command: Command, found: Found
-    ) -> tuple[CommandResult, Event | None]:
+    def _apply_other(self, index: int, command: Command, found: Found) -> CommandOutcome:
         if isinstance(command, KeyedWrite):
             context = self.existing(command)
             if (known := self.known_key(context, command.key, command.rules, found)) is not None:
@@ -273,9 +261,7 @@ class Machine(ShardState):
 
     # --- configuration and life ---------------------------------------------------------------
 
-    def _put(
-        self, index: int, command: PutConfig, found: Found
-    ) -> tuple[CommandResult, Event | None]:
+    def _put(self, index: int, command: PutConfig, found: Found) -> CommandOutcome:
         context = self.contexts.get(command.context_id)
         if context is None:
             config = first_config(command, self.policies)
@@ -339,9 +325,7 @@ class Machine(ShardState):
         context.window.replace_items(new)
         return True
 
-    def _patch(
-        self, context: Context, command: PatchMetadataCommand
-    ) -> tuple[CommandResult, Event | None]:
+    def _patch(self, context: Context, command: PatchMetadataCommand) -> CommandOutcome:
         meta = context.meta
         metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
         event = None
@@ -352,9 +336,7 @@ class Machine(ShardState):
         self.remember(context, command.key, command.rules, result)
         return result, event
 
-    def _report_usage(
-        self, context: Context, command: ReportUsage
-    ) -> tuple[CommandResult, Event | None]:
+    def _report_usage(self, context: Context, command: ReportUsage) -> CommandOutcome:
         meta = context.meta
         is_bound = context.calibrate(command.extra_tokens)
         event = self.settle(context, command.rules, is_changed=False, is_bound=is_bound)
@@ -362,7 +344,7 @@ class Machine(ShardState):
         self.remember(context, command.key, command.rules, result)
         return result, event
 
-    def _tombstone(self, command: Tombstone) -> tuple[CommandResult, Event | None]:
+    def _tombstone(self, command: Tombstone) -> CommandOutcome:
         context = self.existing(command)
         if context.meta.status == TOMBSTONED:
             return Done(), None
@@ -372,7 +354,7 @@ class Machine(ShardState):
         self.touch(context)
         return Done(), Event("tombstoned", context.id)
 
-    def _purge(self, command: Purge) -> tuple[CommandResult, Event | None]:
+    def _purge(self, command: Purge) -> CommandOutcome:
         context = self.existing(command)
         if command.incarnation not in (None, context.meta.incarnation):
             raise not_found(context.id)

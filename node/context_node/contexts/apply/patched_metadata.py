@@ -17,20 +17,18 @@ from context_node.contexts.api.patched_metadata import (
     row_bytes,
     with_patch,
 )
-from context_node.contexts.api.results import CommandResult, Done
+from context_node.contexts.api.results import Done
 from context_node.contexts.apply.checks import check_active, check_seq
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.policies import checked_metadata
-from context_node.contexts.shard.shard_state import Event, ShardState, not_found
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.messages.parts import encode_json
 
 
-def patch_message(
-    state: ShardState, command: PatchMessageMetadata, found: Found
-) -> tuple[CommandResult, Event | None]:
+def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found) -> CommandOutcome:
     """Apply a patch. Raises an `ApiError`; the state is then unchanged."""
     context = state.existing(command)
     meta, seq = context.meta, command.seq

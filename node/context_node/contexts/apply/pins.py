@@ -10,21 +10,21 @@ from collections.abc import Container, Iterable, Sequence
 import msgspec
 
 from context_node.contexts.api.errors import Stale, Unprocessable
-from context_node.contexts.api.results import CommandResult, Rewritten
+from context_node.contexts.api.results import Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_active, check_seq
 from context_node.contexts.apply.rewrites import finish_rewrite, restored_item
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.commands import PinMessage, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
-from context_node.contexts.shard.shard_state import Event, ShardState
+from context_node.contexts.shard.shard_state import CommandOutcome, ShardState
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_decoder
 from context_node.contexts.window.units import Unit, is_undisturbed, link
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import CALL, CALL_AND_RESULT
 
 
-def pin(state: ShardState, command: PinMessage) -> tuple[CommandResult, Event | None]:
+def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
     """Pin or unpin a message. Raises an `ApiError`; the state is then unchanged."""
     context = state.existing(command)
     check_active(context)

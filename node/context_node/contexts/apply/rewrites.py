@@ -33,7 +33,11 @@ from context_node.contexts.shard.commands import (
 from context_node.contexts.shard.context import Context, extra_tokens
 from context_node.contexts.shard.hiding import Hiding
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
+from context_node.contexts.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+)
 from context_node.contexts.window.blocks import (
     is_copy_of_block,
     without_blocks,
@@ -65,9 +69,7 @@ from context_node.contexts.window.window import Window
 _REASONS = {RewriteWindow: "compact", RebuildWindow: "rebuild", PinMessage: "pin"}
 
 
-def replace_messages(
-    state: ShardState, context: Context, command: RewriteWindow
-) -> tuple[CommandResult, Event | None]:
+def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
     """Replace a range of the window, or all of it, by summaries or other messages. Messages that
     get none are hidden."""
     version = context.meta.version + 1
@@ -119,9 +121,7 @@ def replace_messages(
     return finish_rewrite(state, context, command, outcome)
 
 
-def rebuild(
-    state: ShardState, context: Context, command: RebuildWindow
-) -> tuple[CommandResult, Event | None]:
+def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> CommandOutcome:
     """Build the window again from the history."""
     check_version(context, command.if_version)
     plan = state.plan(context, command.rules)
@@ -138,7 +138,7 @@ def finish_rewrite(
     context: Context,
     command: RewriteWindow | RebuildWindow | PinMessage,
     outcome: Outcome,
-) -> tuple[CommandResult, Event | None]:
+) -> CommandOutcome:
     """Give the rewritten window its version, and store it."""
     context.meta.version += 1
     state.note_rewrite(context, outcome, _REASONS[type(command)])

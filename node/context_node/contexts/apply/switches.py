@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import Stale, Unprocessable
-from context_node.contexts.api.results import CommandResult, Rewritten
+from context_node.contexts.api.results import Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_guards
 from context_node.contexts.compaction.plan import Outcome, compact
@@ -21,7 +21,11 @@ from context_node.contexts.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.contexts.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.hiding import Hiding
-from context_node.contexts.shard.shard_state import Event, ShardState, compaction_event
+from context_node.contexts.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+)
 from context_node.contexts.window.blocks import with_shared_blocks
 from context_node.contexts.window.extents import (
     BodyWithInfo,
@@ -45,9 +49,7 @@ class Switch(NamedTuple):
     hiding: Hiding | None
 
 
-def switch_branch(
-    state: ShardState, context: Context, command: SwitchBranch
-) -> tuple[CommandResult, Event | None]:
+def switch_branch(state: ShardState, context: Context, command: SwitchBranch) -> CommandOutcome:
     """Apply a switch. Raises an `ApiError`; the state is then unchanged."""
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules, command.hiding)

@@ -76,6 +76,11 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """Whether the window has lost quotes whose bytes must leave the files too."""
 
 
+CommandOutcome = tuple[CommandResult, Event | None]
+"""What applying a command gives. The result is for the client that sent the command; an error is a
+result too. The event is for the subscribers of the context; None if there is nothing to report."""
+
+
 class ShardState:
     """The replicated state of one shard.
 

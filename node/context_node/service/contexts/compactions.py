@@ -336,7 +336,8 @@ def _tried(
     context = copy.machine.existing(command)
     version, tokens = context.meta.version, context.window.tokens
     old = _messages(context.window.items)
-    accepted(copy.apply(0, replace(command, key=None)).result)
+    result, _ = copy.apply(0, replace(command, key=None))
+    accepted(result)
     new, extra = _messages(context.window.items), extra_tokens(context.meta)
     return context, WindowChange(
         version=version,
