@@ -8,7 +8,6 @@ archived message to a window makes it hot again; clients see no change.
 from collections.abc import Iterable
 
 from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.contexts.shard.context import ArchivePosition, Context, rowid
 from context_node.contexts.shard.shard_state import ShardState
@@ -17,11 +16,11 @@ from context_node.contexts.window.items import LIVE
 from context_node.contexts.window.ranges import without
 
 
-def use_archive(state: ShardState, command: UseArchive) -> CommandResult:
+def use_archive(state: ShardState, command: UseArchive) -> None:
     """Use this archive from now on. Raises `Unprocessable` if another archive holds messages that
     exist nowhere else."""
     if command.archive_id == state.archive_id:
-        return Done()
+        return
     if state.has_trimmed:
         raise Unprocessable(
             f"Some messages of this shard exist only in archive {state.archive_id}, but the"
@@ -31,10 +30,9 @@ def use_archive(state: ShardState, command: UseArchive) -> CommandResult:
         )
     state.archive_id = command.archive_id
     state.archive_epoch += 1
-    return Done()
 
 
-def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
+def note_archived(state: ShardState, command: NoteArchived) -> None:
     """Take over the positions that are ahead of the present ones. Those of another incarnation are
     ignored. Version, revision and times stay as they are."""
     gone: dict[int, list[tuple[int, int]]] = {}
@@ -62,7 +60,6 @@ def note_archived(state: ShardState, command: NoteArchived) -> CommandResult:
         state.changes.trim(gone)
     for erased in command.erased:
         state.erasures.pop(erased, None)
-    return Done()
 
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:

@@ -7,7 +7,7 @@ may be upper bounds, until `count_cuts`.
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import MessageNotFound, Stale
-from context_node.contexts.api.results import Appended, CommandResult, Done
+from context_node.contexts.api.results import Appended
 from context_node.contexts.apply.appends import append
 from context_node.contexts.apply.checks import check_active, conflict
 from context_node.contexts.shard.changes import Found
@@ -77,14 +77,14 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
     return result, replace(event, is_delta=True)
 
 
-def count_cuts(state: ShardState, command: CountCuts) -> CommandResult:
+def count_cuts(state: ShardState, command: CountCuts) -> None:
     """Replace the bounds for the cuts of message `open_seq` by their costs. The window reads the
     same afterwards. So the bounds stay if it has the message cut by them, or counted otherwise."""
     context = state.existing(command)
     meta, window = context.meta, context.window
     opened = meta.open_message(meta.open_seq)
     if opened is None or not opened.has_cut_bounds or meta.incarnation != command.incarnation:
-        return Done()
+        return
     _, body, encoded = context.recent_row(opened.seq)
     info = info_decoder.decode(encoded)
     if info.version != command.base_version:
@@ -96,10 +96,9 @@ def count_cuts(state: ShardState, command: CountCuts) -> CommandResult:
     own = [item for item in window.recent if item.is_message(opened.seq) and item.counts is None]
     costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))
     if costs != counted or any(item.cuts for item in own):
-        return Done()
+        return
     context.window = window.with_recent(
         [replace(item, parts=command.parts) if item in own else item for item in window.recent]
     )
     stored = info_encoder.encode(replace(info, parts=command.parts))
     state.changes.replace_message(context, (rowid(context.ordinal, opened.seq), body, stored))
-    return Done()

@@ -15,7 +15,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import ContextExists, Stale, Unavailable, Unprocessable
-from context_node.contexts.api.results import CommandResult, Done, Put
+from context_node.contexts.api.results import Done, Put
 from context_node.contexts.apply import rewrites
 from context_node.contexts.apply.appends import note_question
 from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ, erase
@@ -60,11 +60,11 @@ NOT_EMPTY = (
 )
 
 
-def load_rows(state: ShardState, command: LoadRows) -> CommandResult:
+def load_rows(state: ShardState, command: LoadRows) -> None:
     """Apply a part. Raises `ContextExists`, and as `waiting_load` and `_check_policy` do."""
     part = command.part
     if (load := waiting_load(state, part, command.start)) is None:
-        return Done()
+        return
     if load.context_id in state.contexts:
         raise exists(load.context_id)
     metas = [read_meta(batch.end.record) if batch.end else None for batch in part.batches]
@@ -83,7 +83,6 @@ def load_rows(state: ShardState, command: LoadRows) -> CommandResult:
             load.chunks[digest] = number + 1
         if batch.end is not None and meta is not None:
             _hand_over(state, load, batch.end, meta.config)
-    return Done()
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
@@ -224,16 +223,16 @@ def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows
 # --- the restore of a backup ------------------------------------------------------------------
 
 
-def begin_restore(state: ShardState, index: int, command: BeginRestore) -> CommandResult:
+def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
     """Raises `Unprocessable` if a context was created since the leader looked, or another restore
     runs."""
     if state.restore.backup == command.backup:
-        return Done()
+        return
     if command.backup == CANCELLED:
         end_upload(state, state.restore.backup.encode())
         state.restore = replace(state.restore, backup=CANCELLED, is_running=True)
         state.uploads[CANCELLED.encode()] = Upload("")
-        return Done()
+        return
     if state.restore.is_running:
         raise _other_restore(state.restore.backup)
     if state.next_ordinal != command.next_ordinal:
@@ -242,7 +241,6 @@ def begin_restore(state: ShardState, index: int, command: BeginRestore) -> Comma
     state.restore = RestoreProgress(command.backup, True, base)
     state.reached_ms = max(state.reached_ms, command.reached_ms)
     state.uploads[command.backup.encode()] = Upload("")
-    return Done()
 
 
 def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
@@ -284,10 +282,10 @@ def _other_restore(backup: str) -> Unprocessable:
     return Unprocessable(f"{text} `contextstore backup cancel-restore`.", backup=backup)
 
 
-def restore_policies(state: ShardState, command: RestorePolicies) -> CommandResult:
+def restore_policies(state: ShardState, command: RestorePolicies) -> None:
     """In the system group: add policies of a backup. Adding one again changes nothing."""
     if state.restore.backup == command.backup:
-        return Done()
+        return
     if command.is_last:
         state.restore = RestoreProgress(command.backup)
     for record in command.records:
@@ -295,7 +293,6 @@ def restore_policies(state: ShardState, command: RestorePolicies) -> CommandResu
         merged = record if present is None else _merged(present.record, record)
         state.policies[record.name] = parse_policy(merged)
         state.changes.touch_policy(merged)
-    return Done()
 
 
 def _merged(present: PolicyRecord, restored: PolicyRecord) -> PolicyRecord:

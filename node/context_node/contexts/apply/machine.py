@@ -158,7 +158,7 @@ class Machine(ShardState):
             case GrowMessage():
                 return grow(self, index, command, found)
             case CountCuts():
-                return count_cuts(self, command), None
+                count_cuts(self, command)
             case PutConfig():
                 return self._put(index, command, found)
             case PatchMetadataCommand():
@@ -175,25 +175,22 @@ class Machine(ShardState):
                 return erase(self, command, found)
             case HideCopies(actor=None):
                 self.erasing.pop(command.original, None)
-                return Done(), None
             case HideCopies(actor=Actor() as actor):
                 self.erasing.setdefault(command.original, actor)
-                return Done(), None
             case ShareContext():
-                return share(self, command), None
+                share(self, command)
             case BeginWithdrawal():
                 self.withdrawn_index = index
-                return Done(), None
             case WithdrawQuotes():
                 return Done(), withdraw_quotes(self, command)
             case EndWithdrawals():
                 for done in command.indexes:
                     self.withdrawals.pop(done, None)
-                return Done(), None
             case UseArchive():
-                return use_archive(self, command), None
+                use_archive(self, command)
             case NoteArchived():
-                return note_archived(self, command), Event("erased", "") if command.erased else None
+                note_archived(self, command)
+                return Done(), Event("erased", "") if command.erased else None
             case RewriteWindow():
                 return replace_messages(self, context, command)
             case RebuildWindow():
@@ -203,25 +200,26 @@ class Machine(ShardState):
             case BeginRun():
                 return begin_run(self, command), None
             case FailRun():
-                return fail_run(self, command), None
+                fail_run(self, command)
             case LoadRows():
-                return load_rows(self, command), None
+                load_rows(self, command)
             case FinishLoad():
                 return finish_load(self, index, command, found)
             case BeginRestore():
-                return begin_restore(self, index, command), None
+                begin_restore(self, index, command)
             case EndRestore():
                 return end_restore(self, command)
             case RestorePolicies():
-                return restore_policies(self, command), None
+                restore_policies(self, command)
             case StoreChunk() | EndUpload() | MoveFile():
                 return apply_file_command(self, command)
             case CopyPolicy():
-                return self._copy_policy(command), None
+                if copy_policy(self.policies, command.record, command.sizes):
+                    self.changes.touch_policy(command.record)
             case PutPolicyCommand():
                 return self._put_policy(command), None
             case DeletePolicyCommand():
-                return self._delete_policy(command), None
+                self._delete_policy(command)
             case (
                 RegisterNode()
                 | MarkNode()
@@ -233,12 +231,10 @@ class Machine(ShardState):
                 return self.cluster.apply(command), None
             case WatchRetention():
                 self.retention = watched(self.retention, command)
-                return Done(), None
             case ForgetKeys():
                 self.check_serves()
                 self.keys_since_ms = max(self.keys_since_ms, command.before_ms)
                 self.changes.expired_keys.append((command.first, command.last, command.before_ms))
-                return Done(), None
             case ResetClock():
                 self.reached_ms = max(self.reached_ms, self.clock_ms)
                 self.clock_ms, self.keys_since_ms = command.at_ms, 0
@@ -250,14 +246,14 @@ class Machine(ShardState):
                 return Done(), Event("configured", context.id)
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
-                return Done(), None
             case RestoreEvents():
                 self.changes.restored_events.append(command)
                 self.changes.pending_bytes += EVENT_BYTES * len(command.events)
-                return Done(), None
             case Compare():
-                return Done(), None
-        raise AssertionError(f"no rule for {type(command).__name__}")
+                pass
+            case _:
+                raise AssertionError(f"no rule for {type(command).__name__}")
+        return Done(), None
 
     # --- configuration and life ---------------------------------------------------------------
 
@@ -374,11 +370,6 @@ class Machine(ShardState):
 
     # --- policies -----------------------------------------------------------------------------
 
-    def _copy_policy(self, command: CopyPolicy) -> CommandResult:
-        if copy_policy(self.policies, command.record, command.sizes):
-            self.changes.touch_policy(command.record)
-        return Done()
-
     def _put_policy(self, command: PutPolicyCommand) -> CommandResult:
         present = self.policies.get(command.record.name)
         policy = numbered_policy(present, command.record, self.clock_ms)
@@ -389,12 +380,11 @@ class Machine(ShardState):
         self.changes.touch_policy(policy.record)
         return Put(present is None or present.record.deleted, generation, generation)
 
-    def _delete_policy(self, command: DeletePolicyCommand) -> CommandResult:
+    def _delete_policy(self, command: DeletePolicyCommand) -> None:
         self.policies[command.name] = deleted_policy(
             self.policies.get(command.name), command.name, self.clock_ms
         )
         self.changes.touch_policy(self.policies[command.name].record)
-        return Done()
 
 
 def _needs_open_shard(command: Command) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.api.errors import Unprocessable, VersionConflict
-from context_node.contexts.api.results import Begun, CommandResult, Done, Rewritten
+from context_node.contexts.api.results import Begun, CommandResult, Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_active, check_version, conflict
 from context_node.contexts.apply.recounts import recounted_item
@@ -167,14 +167,13 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
     return Begun(meta.window.run.number, meta.version)
 
 
-def fail_run(state: ShardState, command: FailRun) -> CommandResult:
+def fail_run(state: ShardState, command: FailRun) -> None:
     """A run that has ended already stays as it is."""
     context = state.existing(command)
     run = context.meta.window.run
     if run is not None and run.until_ms and run.number == command.number:
         context.meta.window.run = failed(run, command.error, command.retry_at_ms)
         state.touch(context)
-    return Done()
 
 
 _decode = msgspec.json.Decoder(dict[str, Any]).decode

@@ -7,7 +7,6 @@ state of its shard, so no failure loses it. `service/windows/withdrawals.py` car
 from msgspec.structs import replace
 
 from context_node.contexts.api.errors import Stale
-from context_node.contexts.api.results import CommandResult, Done
 from context_node.contexts.compaction.plan import NOTHING
 from context_node.contexts.shard.commands import ShareContext, Shared, WithdrawQuotes
 from context_node.contexts.shard.context import Context
@@ -15,14 +14,13 @@ from context_node.contexts.shard.shard_state import Event, ShardState, compactio
 from context_node.contexts.shard.sharing import Withdrawal
 
 
-def share(state: ShardState, command: ShareContext) -> CommandResult:
+def share(state: ShardState, command: ShareContext) -> None:
     """Mark a context. No client sees that, so it gets no new revision or time."""
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
         context.meta.sharing = replace(sharing, shared_in=(*sharing.shared_in, command.scope))
         state.changes.touch(context)
-    return Done()
 
 
 def shared_state(context: Context | None) -> object:

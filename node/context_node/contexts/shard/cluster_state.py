@@ -137,20 +137,19 @@ class ClusterState(msgspec.Struct, array_like=True):
             case RegisterNode():
                 return self._register(command)
             case MarkNode():
-                return self._mark(command)
+                self._mark(command)
             case SetReplication():
-                return self._set_replication(command)
+                self._set_replication(command)
             case RaiseLevel():
-                return self._raise_level(command)
+                self._raise_level(command)
             case AdvanceEpoch():
                 self._check_epoch(command.epoch)
-                return Done()
             case NoteBackup(backup=backup):
                 last = self.last_backup
                 # A time in the future must not hide all later backups.
                 if last is None or not backup.started_at_ms < last.started_at_ms <= command.at_ms:
                     self.last_backup = backup
-                return Done()
+        return Done()
 
     def _register(self, command: RegisterNode) -> CommandResult:
         revision = command.revision
@@ -199,7 +198,7 @@ class ClusterState(msgspec.Struct, array_like=True):
         )
         return NodeNumber(number)
 
-    def _mark(self, command: MarkNode) -> CommandResult:
+    def _mark(self, command: MarkNode) -> None:
         self._check_epoch(command.epoch)
         node = self.nodes.get(command.number)
         if node is None:
@@ -217,9 +216,8 @@ class ClusterState(msgspec.Struct, array_like=True):
             draining=node.draining if command.draining is None else command.draining,
             removed=node.removed if command.removed is None else command.removed,
         )
-        return Done()
 
-    def _set_replication(self, command: SetReplication) -> CommandResult:
+    def _set_replication(self, command: SetReplication) -> None:
         self._check_epoch(command.epoch)
         if not 1 <= command.factor <= FACTOR_MAX or command.factor % 2 == 0:
             raise Unprocessable(
@@ -228,9 +226,8 @@ class ClusterState(msgspec.Struct, array_like=True):
                 field="factor",
             )
         self.factor = command.factor
-        return Done()
 
-    def _raise_level(self, command: RaiseLevel) -> CommandResult:
+    def _raise_level(self, command: RaiseLevel) -> None:
         self._check_epoch(command.epoch)
         if command.level < self.level:
             raise Unprocessable(
@@ -244,7 +241,6 @@ class ClusterState(msgspec.Struct, array_like=True):
                 nodes=behind,
             )
         self.level = command.level
-        return Done()
 
     def _check_epoch(self, epoch: int) -> None:
         if epoch and epoch < self.epoch:
