@@ -148,25 +148,16 @@ class Machine(ShardState):
 
     def _apply_other(self, index: int, command: Command, found: Found) -> CommandOutcome:
         if isinstance(command, KeyedWrite):
-            context = self.existing(command)
-            if (known := self.known_key(context, command.key, command.rules, found)) is not None:
-                return known, None
-            check_active(context)
+            return self._apply_keyed(command, found)
         match command:
-            case SwitchBranch():
-                return switch_branch(self, context, command)
             case GrowMessage():
                 return grow(self, index, command, found)
             case CountCuts():
                 count_cuts(self, command)
             case PutConfig():
                 return self._put(index, command, found)
-            case PatchMetadataCommand():
-                return self._patch(context, command)
             case PatchMessageMetadata():
                 return patch_message(self, command, found)
-            case ReportUsage():
-                return self._report_usage(context, command)
             case Tombstone():
                 return self._tombstone(command)
             case Purge():
@@ -191,10 +182,6 @@ class Machine(ShardState):
             case NoteArchived():
                 note_archived(self, command)
                 return Done(), Event("erased", "") if command.erased else None
-            case RewriteWindow():
-                return replace_messages(self, context, command)
-            case RebuildWindow():
-                return rebuild(self, context, command)
             case PinMessage():
                 return pin(self, command)
             case BeginRun():
@@ -254,6 +241,25 @@ class Machine(ShardState):
             case _:
                 raise AssertionError(f"no rule for {type(command).__name__}")
         return Done(), None
+
+    def _apply_keyed(self, command: KeyedWrite, found: Found) -> CommandOutcome:
+        context = self.existing(command)
+        if (known := self.known_key(context, command.key, command.rules, found)) is not None:
+            return known, None
+        check_active(context)
+        match command:
+            case SwitchBranch():
+                result, event = switch_branch(self, context, command)
+            case PatchMetadataCommand():
+                result, event = self._patch(context, command)
+            case ReportUsage():
+                result, event = self._report_usage(context, command)
+            case RewriteWindow():
+                result, event = replace_messages(self, context, command)
+            case RebuildWindow():
+                result, event = rebuild(self, context, command)
+        self.remember(context, command.key, command.rules, result)
+        return result, event
 
     # --- configuration and life ---------------------------------------------------------------
 
@@ -328,17 +334,13 @@ class Machine(ShardState):
         if metadata != meta.metadata:
             meta.metadata = metadata
             event = self.settle(context, command.rules, is_changed=False, is_bound=False)
-        result = Put(False, meta.version, meta.revision)
-        self.remember(context, command.key, command.rules, result)
-        return result, event
+        return Put(False, meta.version, meta.revision), event
 
     def _report_usage(self, context: Context, command: ReportUsage) -> CommandOutcome:
         meta = context.meta
         is_bound = context.calibrate(command.extra_tokens)
         event = self.settle(context, command.rules, is_changed=False, is_bound=is_bound)
-        result = Put(False, meta.version, meta.revision)
-        self.remember(context, command.key, command.rules, result)
-        return result, event
+        return Put(False, meta.version, meta.revision), event
 
     def _tombstone(self, command: Tombstone) -> CommandOutcome:
         context = self.existing(command)

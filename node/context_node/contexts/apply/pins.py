@@ -40,7 +40,7 @@ def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
     context.mark_rewritten(meta.version + 1, command.seq, command.seq)
     outcome = compact(context.window, state.plan(context, command.rules))
     bring_back(state, context, command.restored)
-    return finish_rewrite(state, context, command, outcome)
+    return finish_rewrite(state, context, outcome, "pin")
 
 
 def check_may_pin(meta: ContextMeta, seq: int) -> None:

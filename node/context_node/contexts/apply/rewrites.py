@@ -25,7 +25,6 @@ from context_node.contexts.shard.branches import seqs_in
 from context_node.contexts.shard.commands import (
     BeginRun,
     FailRun,
-    PinMessage,
     RebuildWindow,
     RewriteWindow,
     StoredMessage,
@@ -65,8 +64,6 @@ from context_node.contexts.window.units import (
     opens_call,
 )
 from context_node.contexts.window.window import Window
-
-_REASONS = {RewriteWindow: "compact", RebuildWindow: "rebuild", PinMessage: "pin"}
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
@@ -118,7 +115,7 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
     outcome = NOTHING
     if state.follows_newer_policy(context) or may_evict:
         outcome = compact(context.window, state.plan(context, command.rules))
-    return finish_rewrite(state, context, command, outcome)
+    return finish_rewrite(state, context, outcome, "compact")
 
 
 def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> CommandOutcome:
@@ -130,23 +127,17 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
     bring_back(state, context, command.messages)
     covers = (1, context.meta.last_seq)
     context.mark_replaced(context.meta.version + 1, *covers)
-    return finish_rewrite(state, context, command, NOTHING)
+    return finish_rewrite(state, context, NOTHING, "rebuild")
 
 
 def finish_rewrite(
-    state: ShardState,
-    context: Context,
-    command: RewriteWindow | RebuildWindow | PinMessage,
-    outcome: Outcome,
+    state: ShardState, context: Context, outcome: Outcome, reason: str
 ) -> CommandOutcome:
     """Give the rewritten window its version, and store it."""
     context.meta.version += 1
-    state.note_rewrite(context, outcome, _REASONS[type(command)])
+    state.note_rewrite(context, outcome, reason)
     state.touch(context)
-    result = Rewritten(context.meta.version)
-    if not isinstance(command, PinMessage):
-        state.remember(context, command.key, command.rules, result)
-    return result, compaction_event(context)
+    return Rewritten(context.meta.version), compaction_event(context)
 
 
 def begin_run(state: ShardState, command: BeginRun) -> CommandResult:

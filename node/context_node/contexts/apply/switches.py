@@ -56,9 +56,7 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
     if switch is not None:
         carry_out_switch(state, context, switch, command.rules)
         state.touch(context)
-    result = Rewritten(context.meta.version)
-    state.remember(context, command.key, command.rules, result)
-    return result, None if switch is None else compaction_event(context)
+    return Rewritten(context.meta.version), None if switch is None else compaction_event(context)
 
 
 def prepare_switch(
