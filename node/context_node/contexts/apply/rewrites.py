@@ -70,24 +70,11 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
     """Replace a range of the window, or all of it, by summaries or other messages. Messages that
     get none are hidden."""
     version = context.meta.version + 1
-    if command.covers is not None:
-        items = replaced_range(
-            context, command.covers, command.replacement, command.if_version, version
-        )
-        covers = command.covers
+    if (covers := command.covers) is not None:
+        items = _replaced_range(context, command, covers, version)
     else:
-        items = replaced_whole(
-            context,
-            command.replacement,
-            command.through_seq,
-            command.if_version,
-            version,
-            replace_system=command.replace_system,
-        )
-        covers = (
-            1,
-            context.meta.head_seq if command.through_seq is None else command.through_seq,
-        )
+        through = context.meta.head_seq if command.through_seq is None else command.through_seq
+        items, covers = _replaced_whole(context, command, through, version), (1, through)
     is_summary = command.covers is not None and bool(command.replacement)
     if not is_summary:  # The client wants these messages gone.
         items = without_entries(items, covers)
@@ -170,16 +157,12 @@ def fail_run(state: ShardState, command: FailRun) -> None:
 _decode = msgspec.json.Decoder(dict[str, Any]).decode
 
 
-def replaced_range(
-    context: Context,
-    covers: tuple[int, int],
-    messages: Sequence[PreparedMessage],
-    if_version: int | None,
-    version: int,
+def _replaced_range(
+    context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
 ) -> list[Item]:
-    """The items with `messages` in place of the messages `covers` (inclusive)."""
+    """The items with the replacement in place of the messages `covers` (inclusive)."""
     first, last = covers
-    items = context.window.items
+    items, if_version = context.window.items, command.if_version
     spans = Spans.of(items, _links(context), context.meta.head_seq)
     if if_version is None or not 1 <= first <= last <= context.meta.last_seq:
         spans.check_bounds(first, last)  # Otherwise a range that a switch has left is a conflict.
@@ -194,7 +177,7 @@ def replaced_range(
         )
     spans.check_bounds(first, last)
     spans.check(first, last)
-    summaries = _summaries(messages, covers, version, may_be_system=False)
+    summaries = _summaries(command.replacement, covers, version, may_be_system=False)
     _check_self_contained(summaries, may_wait=False)
     covered = spans.positions_inside(first, last)
     new = _with_replacement(items, covered, summaries, first)
@@ -275,29 +258,23 @@ def _with_replacement(
     return [*before, *summaries, *after]
 
 
-def replaced_whole(
-    context: Context,
-    messages: Sequence[PreparedMessage],
-    through_seq: int | None,
-    if_version: int | None,
-    version: int,
-    *,
-    replace_system: bool,
+def _replaced_whole(
+    context: Context, command: RewriteWindow, through: int, version: int
 ) -> list[Item]:
-    """The items with `messages` in place of all messages, or of those up to `through_seq`.
-    The pinned prefix stays, but with `replace_system` system messages in `messages` replace those
-    at the beginning. Waiting calls stay too, unless the replacement contains them."""
-    check_version(context, if_version)
-    head_seq = context.meta.head_seq
-    through = head_seq if through_seq is None else through_seq
+    """The items with the replacement in place of all messages up to `through`.
+
+    The pinned prefix stays, but with `replace_system` system messages in the replacement replace
+    those at the beginning. Waiting calls stay too, unless the replacement contains them."""
+    check_version(context, command.if_version)
     items = context.window.items
     links = _links(context)
-    spans = Spans.of(items, links, head_seq)
+    spans = Spans.of(items, links, context.meta.head_seq)
     spans.check_through(through)
-    if not replace_system:
+    messages: Sequence[PreparedMessage] = command.replacement
+    if not command.replace_system:
         messages = _without_present(messages, items)
     covers = min(1, through), through
-    summaries = _summaries(messages, covers, version, may_be_system=replace_system)
+    summaries = _summaries(messages, covers, version, may_be_system=command.replace_system)
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
     waiting = {
         id(call.item)
