@@ -58,7 +58,8 @@ from context_node.contexts.window.items import (
     info_decoder,
 )
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.tombstones import rejoined, with_returned, without_messages
+from context_node.contexts.window.tombstones import with_returned, without_messages
+from context_node.contexts.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20
 """Size of messages at which no more return to a window, regardless of the budget."""
@@ -189,7 +190,7 @@ def redacted_window(
     if extents != to_extents(items) or is_discounted:
         held = history.read(held_ranges(extents))
         messages = {each.seq: (each.body, info_decoder.decode(each.info)) for each in held}
-        items = rejoined(restore_items(extents, messages))
+        items = joined(restore_items(extents, messages)).items
     ranges = returning_ranges(context, scope)
     earlier = _earlier_summaries(context, scope, rows)
     first: list[Item] = []

@@ -20,7 +20,7 @@ from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.shard_state import CommandOutcome, ShardState
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_decoder
 from context_node.contexts.window.units import Unit, is_undisturbed, link
-from context_node.contexts.window.window import Window
+from context_node.contexts.window.window import Window, joined
 from context_node.messages.parts import CALL, CALL_AND_RESULT
 
 
@@ -112,9 +112,7 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
     """The unit that holds message `seq`, or only its call `call_id`, in window order. `rows` is the
     history around it. A message with several results may hold several units. A message that is in
     no window comes back alone, without parts."""
-    window = Window()
-    for row in rows:
-        window.join(restored_item(row))
+    window = joined(map(restored_item, rows))
     by_seq = {row.seq: row for row in rows}
     wanted: dict[int, Unit] = {}
     for position, unit in enumerate(link(window.items).unit_of):

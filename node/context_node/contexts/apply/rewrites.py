@@ -63,7 +63,7 @@ from context_node.contexts.window.units import (
     link,
     opens_call,
 )
-from context_node.contexts.window.window import Window
+from context_node.contexts.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
@@ -222,9 +222,7 @@ def _summaries(
 def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
     """Check that a replacement contains the call of each result and, unless it ends the window, the
     result of each call: joined one by one, its items then stay unchanged and need no marker."""
-    scratch = Window()
-    for item in items:
-        scratch.join(item)
+    scratch = joined(items)
     is_marked = any(
         call.marker is not None for calls in scratch.open_calls.values() for call in calls
     )
@@ -445,11 +443,9 @@ def rebuilt(
     unread = max(through_seq, meta.sealed_seq, meta.history.recounted_seq) + 1
     for seq in seqs_in(without(meta.visible().between(unread, meta.last_seq), held)):
         added.append(restored_item(StoredMessage(*context.recent_row(seq))))
-    window = Window()
     # The list stays behind the item before it.
     seqs = {item: before.seq for before, item in pairwise(items) if item.kind == LIST}
-    for item in sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)):
-        window.join(item)
+    window = joined(sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)))
     mark_erased_results(window, added)
     if window.waiting and not context.window.waiting and context.meta.history.hiding:
         window.end_waiting()  # Their results are hidden, and an app must not run them again.

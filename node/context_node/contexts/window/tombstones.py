@@ -16,7 +16,7 @@ from context_node.contexts.window.items import (
     marker_item,
 )
 from context_node.contexts.window.units import link
-from context_node.contexts.window.window import Window
+from context_node.contexts.window.window import Window, joined
 from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
 
 
@@ -37,9 +37,9 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
             changed[result] += [marker_item(items[caller].seq, at) for at in answered if at in ids]
     for position in mine:
         changed.update((each, []) for each in _reasoning_before(items, position))
-    return rejoined(
+    return joined(
         new for position, item in enumerate(items) for new in changed.get(position, (item,))
-    )
+    ).items
 
 
 def without_tombstones(items: list[Item]) -> list[Item]:
@@ -48,7 +48,7 @@ def without_tombstones(items: list[Item]) -> list[Item]:
     if not blank:
         return items
     gone = {each for position in blank for each in _reasoning_before(items, position)}
-    return rejoined(item for position, item in enumerate(items) if position not in gone)
+    return joined(item for position, item in enumerate(items) if position not in gone).items
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
@@ -65,9 +65,7 @@ def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
 
 def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:
     """The items, with each returned one at its position in the history and between two units."""
-    scratch = Window()
-    for item in returned:
-        scratch.join(item)
+    scratch = joined(returned)
     # Waiting calls never leave the window, so these no longer wait.
     scratch.end_waiting()
     blocks = _blocks(scratch.items)[::-1]
@@ -76,7 +74,7 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
         while blocks and _is_before(blocks[-1][0], block[0]):
             new += blocks.pop()
         new += block
-    return rejoined([*new, *(item for block in reversed(blocks) for item in block)])
+    return joined([*new, *(item for block in reversed(blocks) for item in block)]).items
 
 
 def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
@@ -89,16 +87,7 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
     if not mine:  # The calls before it may have got their markers only from the later messages.
         while before and before[-1].kind == MARKER:
             before.pop()
-    return rejoined([*before, new, *items[position + bool(mine) :]])
-
-
-def rejoined(items: Iterable[Item]) -> list[Item]:
-    """The items as a window takes them one by one: without blank ones, and without results and
-    markers that have no call. Calls that no longer wait get a marker."""
-    window = Window()
-    for item in items:
-        window.join(item)
-    return window.items
+    return joined([*before, new, *items[position + bool(mine) :]]).items
 
 
 def _is_before(returned: Item, item: Item) -> bool:

@@ -254,7 +254,7 @@ class Window:
         if (item.skipped or not item.parts or item.parts[0].blank) and item.is_blank():
             return
         if self.waiting and item.role not in SYSTEM_ROLES:
-            self._insert_markers()
+            self.end_waiting()
         if self.loose and item.role in self.loose:
             self._push_linked(item, [self.loose.pop(item.role)[1]])
             return
@@ -419,7 +419,7 @@ class Window:
         for call in opened:
             call.item = rest
         if self.waiting and _ends_waiting(rest):
-            self._insert_markers()
+            self.end_waiting()
         if rest.role in self.loose:
             bonds.append(self.loose.pop(rest.role)[1])
         bond = self._push_linked(rest, [own, *bonds])
@@ -439,12 +439,8 @@ class Window:
         return without_repeated_lines(item, earlier)
 
     def end_waiting(self) -> None:
-        """Make all waiting calls stop waiting: each gets a marker at the end of the window."""
-        if self.waiting:
-            self._insert_markers()
-
-    def _insert_markers(self) -> None:
-        """Give every waiting call a marker at the end of the window, in the order of the calls."""
+        """Make all waiting calls stop waiting: each gets a marker at the end of the window, in the
+        order of the calls."""
         waiting = [
             call for calls in self.open_calls.values() for call in calls if call.marker is None
         ]
@@ -643,6 +639,15 @@ class Window:
         if self.unloaded.totals.count:
             self.recent, self.unloaded = self.items_from(0), ALL_LOADED
             self.retotal()
+
+
+def joined(items: Iterable[Item]) -> Window:
+    """The window that takes these items one by one: without blank ones, and without results and
+    markers that have no call. Calls that no longer wait get a marker."""
+    window = Window()
+    for item in items:
+        window.join(item)
+    return window
 
 
 def _may_leave(item: Item, part: int) -> bool:
