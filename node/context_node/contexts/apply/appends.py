@@ -26,7 +26,7 @@ from context_node.contexts.apply.checks import (
 )
 from context_node.contexts.apply.files import add_files, check_files, drop_files
 from context_node.contexts.apply.late_answers import later_question
-from context_node.contexts.apply.pins import calls, with_unit
+from context_node.contexts.apply.pins import with_unit
 from context_node.contexts.apply.recalls import compact_with_recall, question_position
 from context_node.contexts.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.contexts.apply.withdrawals import check_not_withdrawn
@@ -309,11 +309,11 @@ def _return_calls(context: Context, command: AppendMessages, missing: list[str])
     items = context.window.items
     seqs = []
     for call_id in missing:
-        if units[call_id] and not any(calls(item, call_id) for item in items):
+        if units[call_id] and not any(call_id in item.call_ids() for item in items):
             new = with_unit(items, units[call_id])
             if new is not None:
                 items = new
-                seqs.append(next(item.seq for item in items if calls(item, call_id)))
+                seqs.append(next(item.seq for item in items if call_id in item.call_ids()))
     if seqs:
         context.window.replace_items(items)
     return seqs

@@ -117,7 +117,7 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
     wanted: dict[int, Unit] = {}
     for position, unit in enumerate(link(window.items).unit_of):
         item = window.items[position]
-        if item.kind == LIVE and item.seq == seq and (not call_id or calls(item, call_id)):
+        if item.kind == LIVE and item.seq == seq and (not call_id or call_id in item.call_ids()):
             wanted[id(unit)] = unit
             if call_id:
                 break
@@ -129,14 +129,6 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
         parts = tuple(range(len(info_decoder.decode(by_seq[seq].info).parts)))
         return [msgspec.structs.replace(by_seq[seq], skipped=parts)]
     return [msgspec.structs.replace(by_seq[item.seq], skipped=item.skipped) for item in members]
-
-
-def calls(item: Item, call_id: str) -> bool:
-    """Whether the item has a call with this id."""
-    return any(
-        part.call_id == call_id and part.kind in (CALL, CALL_AND_RESULT)
-        for _, part in item.active_parts()
-    )
 
 
 def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> dict[str, int]:

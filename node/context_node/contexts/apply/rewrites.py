@@ -51,6 +51,7 @@ from context_node.contexts.window.items import (
     Item,
     info_decoder,
     live_item,
+    position_after,
     summary_item,
 )
 from context_node.contexts.window.ranges import Spans, merged, without
@@ -62,6 +63,7 @@ from context_node.contexts.window.units import (
     is_undisturbed,
     link,
     opens_call,
+    waiting_calls,
 )
 from context_node.contexts.window.window import Window, joined
 
@@ -243,14 +245,7 @@ def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
 def _with_replacement(
     items: Sequence[Item], covered: set[int], summaries: Sequence[Item], first_seq: int
 ) -> list[Item]:
-    position = min(covered, default=None)
-    if position is None:
-        later = (
-            index
-            for index, item in enumerate(items)
-            if item.seq > first_seq and item.kind != MARKER
-        )
-        position = next(later, len(items))
+    position = min(covered) if covered else position_after(items, first_seq)
     before = [item for index, item in enumerate(items[:position]) if index not in covered]
     after = [item for index, item in enumerate(items[position:], position) if index not in covered]
     return [*before, *summaries, *after]
@@ -275,10 +270,7 @@ def _replaced_whole(
     summaries = _summaries(messages, covers, version, may_be_system=command.replace_system)
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
     waiting = {
-        id(call.item)
-        for call_id, calls in links.open_calls.items()
-        for call in calls
-        if call.marker is None and call_id not in given
+        id(call.item) for call in waiting_calls(links.open_calls) if call.call_id not in given
     }
     waiting.update(
         id(item)
@@ -342,12 +334,7 @@ def _with_new_prefix(
         ]
         gone.update(old)
         prefix_position = old[0] if old else 0
-    later = (
-        position
-        for position, item in enumerate(items)
-        if item.seq > through and item.kind != MARKER
-    )
-    body_position = min(covered) if covered else next(later, len(items))
+    body_position = min(covered) if covered else position_after(items, through)
     body_position = max(body_position, prefix_position)
     result: list[Item] = []
     for position in range(len(items) + 1):

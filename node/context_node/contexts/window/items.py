@@ -168,6 +168,11 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
             part.kind in (CALL, RESULT, CALL_AND_RESULT) for _, part in self.active_parts()
         )
 
+    def call_ids(self) -> set[str]:
+        """The ids of its calls."""
+        parts = self.active_parts()
+        return {part.call_id for _, part in parts if part.kind in (CALL, CALL_AND_RESULT)}
+
     def is_answer(self) -> bool:
         """Whether the last part that a model gets is no call, result or reasoning."""
         kinds = [part.kind for _, part in self.active_parts() if not part.is_unseen()]
@@ -313,6 +318,12 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Item:
 def _file_weight(body: bytes) -> int:
     keys = file_keys([body])
     return inline_bytes(body, keys) // FILE_WEIGHT_DIVISOR if keys else 0
+
+
+def position_after(items: Sequence[Item], seq: int) -> int:
+    """The position of the first item that is later than message `seq`; the end if none is."""
+    later = (at for at, item in enumerate(items) if item.seq > seq and item.kind != MARKER)
+    return next(later, len(items))
 
 
 def window_bytes(items: Iterable[Item]) -> int:

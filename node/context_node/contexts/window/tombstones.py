@@ -14,10 +14,11 @@ from context_node.contexts.window.items import (
     Item,
     edited,
     marker_item,
+    position_after,
 )
-from context_node.contexts.window.units import link
+from context_node.contexts.window.units import link, waiting_calls
 from context_node.contexts.window.window import Window, joined
-from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
+from context_node.messages.parts import RESULT
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
@@ -30,10 +31,10 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
     for caller, result in dict.fromkeys(links.pairs):
         if caller in mine and result not in mine:
             (item,) = changed.get(result, [items[result]])
-            changed[result] = [_without_results(item, _call_ids(items[caller]))]
+            changed[result] = [_without_results(item, items[caller].call_ids())]
         elif result in mine and caller not in mine:
             answered = [part.call_id for _, part in items[result].active_parts()]
-            ids = _call_ids(items[caller])
+            ids = items[caller].call_ids()
             changed[result] += [marker_item(items[caller].seq, at) for at in answered if at in ids]
     for position in mine:
         changed.update((each, []) for each in _reasoning_before(items, position))
@@ -54,7 +55,7 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
     """Give markers to the waiting calls of a window that was built from these messages, if a
     tombstone behind them may have been a result. It no longer says which call it answered."""
-    calls = [call for each in window.open_calls.values() for call in each if call.marker is None]
+    calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
     if calls and any(
         item.seq > newest and not item.parts and item.role not in {"assistant", *SYSTEM_ROLES}
@@ -81,8 +82,7 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
     """The items with the next revision of a message. If they lack the message, because it was
     blank, it goes before the first later one."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
-    later = (at for at, item in enumerate(items) if item.seq > new.seq and item.kind != MARKER)
-    position = mine[-1] if mine else next(later, len(items))
+    position = mine[-1] if mine else position_after(items, new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
     if not mine:  # The calls before it may have got their markers only from the later messages.
         while before and before[-1].kind == MARKER:
@@ -108,10 +108,6 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
         blocks[-1].append(items[position])
         reach = max(reach, unit.positions[-1])
     return blocks
-
-
-def _call_ids(item: Item) -> set[str]:
-    return {part.call_id for _, part in item.active_parts() if part.kind in (CALL, CALL_AND_RESULT)}
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:

@@ -97,6 +97,11 @@ def take_waiting(call_id: str, open_calls: OpenCalls) -> OpenCall | None:
     return None
 
 
+def waiting_calls(open_calls: OpenCalls) -> list[OpenCall]:
+    """The calls without a marker."""
+    return [call for calls in open_calls.values() for call in calls if call.marker is None]
+
+
 def opens_call(part: PartInfo) -> bool:
     """Whether the part is a call that needs a result."""
     return part.kind == CALL or (part.kind == CALL_AND_RESULT and not part.ended)

@@ -48,6 +48,7 @@ from context_node.contexts.window.units import (
     opens_call,
     take_call,
     take_waiting,
+    waiting_calls,
 )
 from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
 from context_node.messages.rewrites import Rewrite
@@ -441,10 +442,7 @@ class Window:
     def end_waiting(self) -> None:
         """Make all waiting calls stop waiting: each gets a marker at the end of the window, in the
         order of the calls."""
-        waiting = [
-            call for calls in self.open_calls.values() for call in calls if call.marker is None
-        ]
-        waiting.sort(key=lambda call: call.number)
+        waiting = sorted(waiting_calls(self.open_calls), key=lambda call: call.number)
         by_id: dict[str, list[OpenCall]] = {}
         for call in waiting:
             by_id.setdefault(call.call_id, []).append(call)
@@ -505,9 +503,7 @@ class Window:
         self.prefix_tokens += sum(unit.tokens for unit in prefix)
         self.prefix_count += sum(len(unit.positions) for unit in prefix)
         self.open_calls = links.open_calls
-        self.waiting = sum(
-            1 for calls in links.open_calls.values() for call in calls if call.marker is None
-        )
+        self.waiting = len(waiting_calls(links.open_calls))
         self.calls = links.calls
         self.loose = links.loose
         self.reasoning_roles = {item.role for item in items if item.is_reasoning_alone()}
