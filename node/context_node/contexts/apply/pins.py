@@ -16,7 +16,7 @@ from context_node.contexts.apply.checks import check_active, check_seq
 from context_node.contexts.apply.rewrites import finish_rewrite, restored_item
 from context_node.contexts.compaction.plan import compact
 from context_node.contexts.shard.commands import PinMessage, StoredMessage
-from context_node.contexts.shard.context import Context, ContextMeta
+from context_node.contexts.shard.context import ContextMeta
 from context_node.contexts.shard.shard_state import CommandOutcome, ShardState
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_decoder
 from context_node.contexts.window.units import Unit, is_undisturbed, link
@@ -30,11 +30,16 @@ def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
     check_active(context)
     meta = context.meta
     check_may_pin(meta, command.seq)
-    if command.pinned:
-        items = pinned_items(context, command.seq, command.restored)
+    items = context.window.items
+    own = [item for item in items if item.is_message(command.seq)]
+    if command.pinned and not own:
+        items = _with_pinned_unit(items, command.seq, command.restored)
+    elif any(item.pinned != command.pinned for item in own):
+        items = [
+            edited(item, pinned=command.pinned) if item.is_message(command.seq) else item
+            for item in items
+        ]
     else:
-        items = unpinned_items(context, command.seq)
-    if items is None:
         return Rewritten(meta.version), None
     context.window.replace_items(items)
     context.mark_rewritten(meta.version + 1, command.seq, command.seq)
@@ -57,21 +62,11 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
         raise Unprocessable(f"Message {seq} is hidden from the model; show it first.", seq=seq)
 
 
-def pinned_items(
-    context: Context, seq: int, restored: Sequence[StoredMessage]
-) -> list[Item] | None:
-    """The items with the message `seq` pinned; None if it is pinned already. A message that has
-    left the window comes back with its unit, `restored`, which replaces the parts of the unit that
-    are still in the window."""
-    items = context.window.items
-    present = [item for item in items if item.kind == LIVE and item.seq == seq]
-    if present:
-        if all(item.pinned for item in present):
-            return None
-        return [
-            edited(item, pinned=True) if item.kind == LIVE and item.seq == seq else item
-            for item in items
-        ]
+def _with_pinned_unit(
+    items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
+) -> list[Item]:
+    """The items with the message `seq` pinned. It has left the window, and comes back with its
+    unit, `restored`, which replaces the parts of the unit that are still in the window."""
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
     if not any(map(_has_parts, restored)):
@@ -91,17 +86,6 @@ def pinned_items(
 
 def _has_parts(message: StoredMessage) -> bool:
     return len(message.skipped) < len(info_decoder.decode(message.info).parts)
-
-
-def unpinned_items(context: Context, seq: int) -> list[Item] | None:
-    """The items with the message `seq` unpinned; None if it is not pinned."""
-    items = context.window.items
-    if not any(item.pinned and item.seq == seq and item.kind == LIVE for item in items):
-        return None
-    return [
-        edited(item, pinned=False) if item.kind == LIVE and item.seq == seq else item
-        for item in items
-    ]
 
 
 UNIT_REACH = 256
