@@ -65,10 +65,10 @@ def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq:
         ("if_seq", command.if_seq, last_seq),
     ):
         if wanted is not None and wanted != present:
-            raise version_conflict(
+            raise VersionConflict(
                 f"{name} is {wanted}, but the context is at {present}; read it again and retry.",
-                version,
-                last_seq,
+                version=version,
+                last_seq=last_seq,
             )
 
 
@@ -101,12 +101,7 @@ def check_version(context: Context, if_version: int | None) -> None:
 
 def conflict(context: Context, message: str) -> VersionConflict:
     """A conflict with the present version of the context."""
-    return version_conflict(message, context.meta.version, context.meta.last_seq)
-
-
-def version_conflict(message: str, version: int, last_seq: int) -> VersionConflict:
-    """A conflict whose details contain the present version and newest seq."""
-    return VersionConflict(message, version=version, last_seq=last_seq)
+    return VersionConflict(message, version=context.meta.version, last_seq=context.meta.last_seq)
 
 
 def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:

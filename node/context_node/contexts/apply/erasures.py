@@ -35,7 +35,6 @@ from context_node.contexts.shard.shard_state import (
     CommandOutcome,
     ShardState,
     compaction_event,
-    not_found,
 )
 from context_node.contexts.window.blocks import without_blocks
 from context_node.contexts.window.extents import (
@@ -333,10 +332,8 @@ def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
 
 def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
     """Apply an erasure. Raises an `ApiError`; the state is then unchanged."""
-    context = state.existing(command)
+    context = state.existing(command, command.incarnation)
     meta, rows = context.meta, found.rows
-    if meta.incarnation != command.incarnation:
-        raise not_found(context.id)
     check_seq(meta, command.seq)
     if command.seq in erased_seqs(meta.history.erasures):
         return Rewritten(meta.version), None

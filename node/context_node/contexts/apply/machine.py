@@ -109,7 +109,7 @@ from context_node.contexts.shard.policies import (
     numbered_policy,
 )
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
-from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState, not_found
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
 
 
@@ -353,9 +353,7 @@ class Machine(ShardState):
         return Done(), Event("tombstoned", context.id)
 
     def _purge(self, command: Purge) -> CommandOutcome:
-        context = self.existing(command)
-        if command.incarnation not in (None, context.meta.incarnation):
-            raise not_found(context.id)
+        context = self.existing(command, command.incarnation)
         if command.if_expired:
             if not self.retention.is_plausible(command.at_ms):
                 raise Unavailable("The clock has jumped.")

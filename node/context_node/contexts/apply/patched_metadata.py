@@ -24,16 +24,14 @@ from context_node.contexts.shard.commands import PatchMessageMetadata
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.policies import checked_metadata
-from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState, not_found
+from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState
 from context_node.messages.parts import encode_json
 
 
 def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found) -> CommandOutcome:
     """Apply a patch. Raises an `ApiError`; the state is then unchanged."""
-    context = state.existing(command)
+    context = state.existing(command, command.incarnation)
     meta, seq = context.meta, command.seq
-    if meta.incarnation != command.incarnation:
-        raise not_found(context.id)
     if (known := state.known_key(context, command.key, command.rules, found)) is not None:
         return known, None
     check_active(context)

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import Unprocessable, VersionConflict
+from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.results import Begun, CommandResult, Rewritten
 from context_node.contexts.apply.archive_positions import bring_back
 from context_node.contexts.apply.checks import check_active, check_version, conflict
@@ -135,10 +135,8 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
     check_active(context)
     meta = context.meta
     if next_run_ms(meta.window.run, state.clock_ms, command.per_hour) > state.clock_ms:
-        raise VersionConflict(
-            "Another compaction of this context is in progress, or too many have begun.",
-            version=meta.version,
-            last_seq=meta.last_seq,
+        raise conflict(
+            context, "Another compaction of this context is in progress, or too many have begun."
         )
     meta.window.run = begun(meta.window.run, command.covers, state.clock_ms, command.until_ms)
     if meta.window.run.failures >= GIVE_UP_FAILURES:

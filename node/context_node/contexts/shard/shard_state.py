@@ -288,10 +288,11 @@ class ShardState:
             meta.window.policy_generation = self._generation(config.policy.ref)
         return context
 
-    def existing(self, command: ContextCommand) -> Context:
-        """The context that a command names. Raises `ContextNotFound`."""
+    def existing(self, command: ContextCommand, incarnation: int | None = None) -> Context:
+        """The context that a command names, in this `incarnation` if one is given. Raises
+        `ContextNotFound`."""
         context = self.contexts.get(command.context_id)
-        if context is None:
+        if context is None or incarnation not in (None, context.meta.incarnation):
             raise not_found(command.context_id)
         return context
 
