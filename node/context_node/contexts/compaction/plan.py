@@ -12,7 +12,7 @@ are shortened.
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from math import ceil
 from typing import NamedTuple, Protocol
@@ -46,7 +46,7 @@ from context_node.contexts.window.items import (
     Item,
     window_bytes,
 )
-from context_node.contexts.window.ranges import Range
+from context_node.contexts.window.ranges import Range, merged
 from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import Analysis, Unit, analyse, discounted
 from context_node.contexts.window.window import Window
@@ -584,7 +584,7 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
         window.replace_items([item for position, item in enumerate(new) if position not in gone])
     elif gone:
         window.drop(gone, start - body)
-    return _seqs(items, gone) if gone else ()
+    return tuple(merged((items[position].seq, items[position].to_seq) for position in gone))
 
 
 def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
@@ -627,17 +627,3 @@ def _thinning_order(items: Sequence[Item], turn: list[Unit]) -> list[list[Unit]]
     answers = [unit for unit in turn if roles[unit] != "user" and roles[unit] not in SYSTEM_ROLES]
     ends = questions[:1] + answers[-1:] or turn[-1:]
     return [*([unit] for unit in turn if unit not in ends), ends]
-
-
-def _seqs(items: Sequence[Item], positions: Iterable[int]) -> tuple[Range, ...]:
-    """The messages that the items at `positions` stand for. Neighbours share a range."""
-    ranges: list[Range] = []
-    first = last = -1
-    for position in sorted(positions):
-        item = items[position]
-        if item.seq != last + 1 or first < 0:
-            if first >= 0:
-                ranges.append((first, last))
-            first = item.seq
-        last = item.to_seq
-    return (*ranges, (first, last))
