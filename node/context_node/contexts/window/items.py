@@ -384,26 +384,20 @@ def edited(
     for position in bare:
         full["parts"][position] = without_media(full["parts"][position], item.seq)
     body = _edited_body(_with_cuts(full, depths, parts), skip, clear, tokens)
-    return Item(
-        LIVE,
-        item.seq,
-        item.role,
-        body,
-        tokens,
-        parts,
-        item.seq,
-        item.original,
-        _is_plain(tuple(info for position, info in enumerate(parts) if position not in skip)),
-        in_prefix,
-        pin,
-        skip,
-        clear,
-        new_counts,
-        is_prompt=item.is_prompt,
+    return replace(
+        item,
+        body=body,
+        tokens=tokens,
+        parts=parts,
+        is_plain=_is_plain(tuple(info for at, info in enumerate(parts) if at not in skip)),
+        in_prefix_itself=in_prefix,
+        pinned=pin,
+        skipped=skip,
+        cleared=clear,
+        counts=new_counts,
         cuts=cut,
         stripped=bare,
         file_weight=_file_weight(body),
-        precedes=item.precedes,
     )
 
 
