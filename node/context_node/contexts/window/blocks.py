@@ -26,10 +26,10 @@ from context_node.contexts.window.items import (
     SUMMARY,
     SYSTEM_ROLES,
     Item,
+    own_body,
     stored_block,
 )
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.messages.parts import encode_json
 
 OPENING = (
     "<recalled>\n"
@@ -123,16 +123,11 @@ def block_item(question_seq: int, quotes: Sequence[Quote], frame_tokens: int, ve
         "excerpts": [quote.seq for quote in ordered if quote.is_excerpt],
         **({"other_contexts": dict(sources)} if sources else {}),
     }
-    body = {
-        "seq": None,
-        "role": "user",
-        "parts": [{"type": "text", "text": "".join(lines) + CLOSING}],
-        "metadata": {"recalled": about},
-        "token_count": tokens,
-    }
+    part = {"type": "text", "text": "".join(lines) + CLOSING}
+    body = own_body("user", part, {"recalled": about}, tokens)
     quoted = tuple(merged((quote.seq, quote.seq) for quote in ordered))
     origin = version, int(not question_seq)
-    return stored_block(question_seq, encode_json(body), tokens, quoted, origin, sources)
+    return stored_block(question_seq, body, tokens, quoted, origin, sources)
 
 
 def is_copy_of_block(fields: bytes) -> bool:

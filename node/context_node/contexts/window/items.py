@@ -469,19 +469,19 @@ def _edited_body(
     return _json.encode({**full, "parts": parts, "token_count": tokens})
 
 
+def own_body(role: str, part: Mapping[str, Any], metadata: Mapping[str, Any], tokens: int) -> bytes:
+    """The JSON of an item that the store has written itself. It has no seq."""
+    return _json.encode(
+        {"seq": None, "role": role, "parts": [part], "metadata": metadata, "token_count": tokens}
+    )
+
+
 def marker_item(call_seq: int, call_id: str) -> Item:
     """The replacement for the missing result of the call `call_id` in message `call_seq`. Providers
     refuse a call without a result (W2)."""
     part = marker_part(call_id)
-    fields = {
-        "seq": None,
-        "role": "tool",
-        "parts": [part],
-        "metadata": {"marker": True},
-        "token_count": MARKER_TOKENS,
-    }
     info = PartInfo(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
-    body = _json.encode(fields)
+    body = own_body("tool", part, {"marker": True}, MARKER_TOKENS)
     return Item(
         MARKER,
         call_seq,
@@ -501,14 +501,9 @@ def list_item(entries: tuple[ListEntry, ...]) -> Item:
     """The item with these entries."""
     kinds = {"notes" if each.is_note else "identifiers" for each in entries if each.is_shown}
     text, tokens = list_text(entries), list_tokens(entries)
-    fields = {
-        "seq": None,
-        "role": "user",
-        "parts": [{"type": "text", "text": text}],
-        "metadata": dict.fromkeys(sorted(kinds), True),
-        "token_count": tokens,
-    }
-    body, parts = _json.encode(fields), (PartInfo(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
+    metadata = dict.fromkeys(sorted(kinds), True)
+    body = own_body("user", {"type": "text", "text": text}, metadata, tokens)
+    parts = (PartInfo(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
     return Item(LIST, 0, "user", body, tokens, parts, 0, body, True, True, entries=entries)
 
 
