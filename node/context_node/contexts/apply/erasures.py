@@ -9,6 +9,7 @@ the message, then as messages, the newest first. Only `erase` and its steps chan
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import groupby
 from typing import NamedTuple, Protocol
 
@@ -240,27 +241,20 @@ def own_summaries(record: RewriteRecord) -> list[Summary]:
     return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
+@dataclass(frozen=True, slots=True)
 class _History:
     """The messages of a context as they are after the erasure, as far as they can be read."""
 
-    def __init__(
-        self,
-        context: Context,
-        scope: ErasureScope,
-        rows: StoredRows,
-        archived: Sequence[StoredMessage],
-    ) -> None:
-        self._context = context
-        self._scope = scope
-        self._rows = rows
-        self._archived = archived
+    context: Context
+    scope: ErasureScope
+    rows: StoredRows
+    archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
         """Ascending."""
-        context = self._context
-        stored = self._rows.messages(context.ordinal, ranges)
-        found = {row[0]: self._scope.redacted(StoredMessage(*row)) for row in stored}
-        for each in self._archived:
+        stored = self.rows.messages(self.context.ordinal, ranges)
+        found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
+        for each in self.archived:
             if any(first <= each.seq <= last for first, last in ranges):
                 found.setdefault(each.seq, each)
         return [found[seq] for seq in sorted(found)]

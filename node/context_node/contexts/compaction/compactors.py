@@ -10,7 +10,7 @@ range, with a reported failure, or at its deadline.
 """
 
 import re
-from typing import Any, Literal
+from typing import Any, ClassVar, Literal
 
 import msgspec
 
@@ -51,10 +51,8 @@ class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only
     runs_per_hour: int = 30
     """Maximum number of runs for one context in an hour, [1, 10_000]."""
 
-    @property
-    def is_worker(self) -> bool:
-        """Whether a program of the user asks for the work. The node runs all others itself."""
-        return False
+    is_worker: ClassVar[bool] = False
+    """Whether a program of the user asks for the work. The node runs all others itself."""
 
     def address(self) -> str:
         """What its failures have in common: the endpoint that it calls, or its name."""
@@ -133,9 +131,7 @@ class WorkerCompactor(Compactor, frozen=True, forbid_unknown_fields=True, kw_onl
 
     timeout_s: float = 300.0
 
-    @property
-    def is_worker(self) -> bool:
-        return True
+    is_worker: ClassVar[bool] = True
 
 
 COMPACTORS: dict[str, type[Compactor]] = {

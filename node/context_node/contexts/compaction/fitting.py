@@ -119,12 +119,9 @@ class Fitting:
         self.window.rewrites = *self._rewrites, Rewrite(0, self._newest_seq)
 
 
-def fit(
-    stored: Window, plan: Plan, joined: Callable[[Window, bool], None] = lambda *_: None
-) -> Window:
-    """The window that the items of `stored` form under `plan`. The stored window stays as it is.
-    `joined` is called after each item, with whether the fitted window was rewritten."""
-    return Fitting(stored, plan, joined).window
+def fit(stored: Window, plan: Plan) -> Window:
+    """The window that the items of `stored` form under `plan`. The stored window stays as it is."""
+    return Fitting(stored, plan).window
 
 
 SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these messages]"}],\
@@ -162,7 +159,7 @@ class Replay:
         self._is_rewritten = False
         self._tokens_min = 0
         """Below this size, there is no range that an external compactor would replace."""
-        self.window = fit(Window(list(items)), plan, self._joined)
+        self.window = Fitting(Window(list(items)), plan, self._joined).window
         """The last one."""
 
     def _joined(self, window: Window, is_rewritten: bool) -> None:
