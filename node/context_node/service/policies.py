@@ -6,7 +6,7 @@ older generation.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.metadata import entry_points
@@ -64,7 +64,6 @@ class NamedPolicies(Operations):
     that this node leads."""
 
     defaults: Defaults
-    now_ms: Callable[[], int]
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held from the check of the size of all policies until the new one is applied."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)

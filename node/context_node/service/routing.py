@@ -30,6 +30,7 @@ from context_node.cluster.members import Members, ShardMap
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
 from context_node.contexts.api.errors import Stale, Unavailable
+from context_node.contexts.shard.commands import Rules
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, shard_for
@@ -64,6 +65,10 @@ class Operations:
     shards: ShardDirectory
     router: "OperationRouter | None"
     """None on a node without a cluster."""
+    proposer: "Proposer"
+    rules: Rules
+    now_ms: Callable[[], int]
+    """Every command has this time, and those for a context have the `rules`."""
 
 
 Self = TypeVar("Self", bound=Operations)

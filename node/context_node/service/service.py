@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypedDict
 
 from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
@@ -96,6 +96,16 @@ class ServiceParts:
     """None without a model."""
 
 
+class _Common(TypedDict):
+    """The fields of `Operations`, which every group has."""
+
+    shards: ShardDirectory
+    router: OperationRouter | None
+    proposer: Proposer
+    rules: Rules
+    now_ms: Callable[[], int]
+
+
 class Service:
     """Has one attribute for each group of operations. In a cluster, the groups also handle the
     calls of other nodes."""
@@ -104,83 +114,60 @@ class Service:
         shards, router, rules, now_ms = parts.shards, parts.router, parts.rules, parts.now_ms
         histories, preparer = parts.histories, parts.preparer
         loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
-        proposer = Proposer()
-        self.tenants = Tenants()
-        self.withdrawals = Withdrawals(
-            shards=shards, router=router, tenants=self.tenants, rules=rules, now_ms=now_ms
+        common = _Common(
+            shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
+        self.tenants = Tenants()
+        self.withdrawals = Withdrawals(**common, tenants=self.tenants)
         self.writes = Writes(
+            **common,
             withdrawals=self.withdrawals,
-            shards=shards,
-            router=router,
             loader=loader,
-            proposer=proposer,
             preparer=preparer,
-            rules=rules,
             defaults=parts.defaults,
             has_archive=parts.has_archive,
-            now_ms=now_ms,
             random_bytes=parts.random_bytes,
         )
         self.compactions = Compactions(
-            writes=self.writes,
-            shards=shards,
-            router=router,
-            loader=loader,
-            runs=parts.runs,
-            proposer=proposer,
-            preparer=preparer,
-            rules=rules,
-            now_ms=now_ms,
+            **common, writes=self.writes, loader=loader, runs=parts.runs, preparer=preparer
         )
-        self.policies = NamedPolicies(
-            shards=shards, router=router, defaults=parts.defaults, now_ms=now_ms
-        )
+        self.policies = NamedPolicies(**common, defaults=parts.defaults)
         self.windows = WindowReads(
-            shards=shards,
-            router=router,
+            **common,
             histories=histories,
             preparer=preparer,
             cache=parts.cache,
             withdrawals=self.withdrawals,
-            rules=rules,
         )
-        self.reads = Reads(shards=shards, router=router, histories=histories)
-        self.lists = Lists(shards=shards, router=router)
+        self.reads = Reads(**common, histories=histories)
+        self.lists = Lists(**common)
         self.streams = StreamReads(
+            **common,
             windows=self.windows,
-            shards=shards,
-            router=router,
             histories=histories,
             stream_lag_max=parts.stream_lag_max,
             budget=parts.stream_budget,
         )
         self.searches = Searches(
+            **common,
             lists=self.lists,
-            shards=shards,
-            router=router,
             histories=histories,
             searcher=parts.searcher,
             embeddings=parts.embeddings,
             tenants=self.tenants,
         )
         self.other_contexts = others = OtherContexts(
+            **common,
             searches=self.searches,
-            shards=shards,
-            router=router,
             histories=histories,
             tenants=self.tenants,
-            rules=rules,
-            now_ms=now_ms,
             wait_s=parts.recall_timeout_s / 4,
         )
         self.appends = Appends(
+            **common,
             windows=self.windows,
-            shards=shards,
-            router=router,
             histories=histories,
             loader=loader,
-            proposer=proposer,
             preparer=preparer,
             recaller=Recaller(
                 parts.searcher,
@@ -190,66 +177,40 @@ class Service:
                 parts.recall_counts,
                 parts.recall_timeout_s,
             ),
-            rules=rules,
             defaults=parts.defaults,
-            now_ms=now_ms,
         )
         self.deltas = Deltas(
-            appends=self.appends,
-            shards=shards,
-            router=router,
-            proposer=proposer,
-            preparer=preparer,
-            open_revisions=parts.open_revisions,
-            rules=rules,
-            now_ms=now_ms,
+            **common, appends=self.appends, preparer=preparer, open_revisions=parts.open_revisions
         )
         self.files = Files(
-            shards=shards,
-            router=router,
+            **common,
             bucket=parts.bucket,
             upload_bytes_per_second=parts.upload_bytes_per_second,
-            now_ms=now_ms,
             random_bytes=parts.random_bytes,
         )
         self.erasures = MessageErasures(
-            withdrawals=self.withdrawals,
-            files=self.files,
-            shards=shards,
-            router=router,
-            loader=loader,
-            proposer=proposer,
-            rules=rules,
-            now_ms=now_ms,
+            **common, withdrawals=self.withdrawals, files=self.files, loader=loader
         )
-        self.selections = Selections(
-            writes=self.writes, files=self.files, shards=shards, router=router
-        )
-        self.audit = Audit(shards=shards, router=router, now_ms=now_ms)
-        self.clock_resets = ClockResets(shards=shards, router=router, rules=rules, now_ms=now_ms)
-        self.loads = Loads(shards=shards, router=router, rules=rules, now_ms=now_ms)
+        self.selections = Selections(**common, writes=self.writes, files=self.files)
+        self.audit = Audit(**common)
+        self.clock_resets = ClockResets(**common)
+        self.loads = Loads(**common)
         self.backups = Backups(
+            **common,
             loads=self.loads,
             erasures=self.erasures,
             writes=self.writes,
             policies=self.policies,
-            shards=shards,
-            router=router,
             histories=histories,
             files=self.files,
             worker=parts.worker,
             cluster_id=parts.cluster_id,
-            now_ms=now_ms,
         )
         self.forks = Forks(
+            **common,
             loads=self.loads,
             files=self.files,
-            shards=shards,
-            router=router,
             loader=loader,
-            proposer=proposer,
-            rules=rules,
-            now_ms=now_ms,
             random_bytes=parts.random_bytes,
         )
         if router is not None:

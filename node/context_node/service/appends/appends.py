@@ -8,7 +8,7 @@ a plain history.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -42,7 +42,6 @@ from context_node.contexts.shard.commands import (
     KeyUse,
     NewHead,
     PutConfig,
-    Rules,
     key_use,
 )
 from context_node.contexts.shard.context import Config, Context
@@ -62,7 +61,7 @@ from context_node.service.preparation import (
     defaults_for,
     with_repeated_lines,
 )
-from context_node.service.routing import On, Operations, Proposer, write
+from context_node.service.routing import On, Operations, write
 from context_node.service.search.recalls import Recaller
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
@@ -102,12 +101,9 @@ class Appends(Operations):
     windows: WindowReads
     histories: HistoryReader
     loader: WindowLoader
-    proposer: Proposer
     preparer: MessagePreparer
     recaller: Recaller
-    rules: Rules
     defaults: Defaults
-    now_ms: Callable[[], int]
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:

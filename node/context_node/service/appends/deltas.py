@@ -13,7 +13,7 @@ That is only a cache: any leader makes it again from the stored message.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -28,7 +28,7 @@ from context_node.contexts.api.requests import Delta, NewMessage, Part
 from context_node.contexts.api.results import Appended
 from context_node.contexts.apply.checks import model_basis
 from context_node.contexts.apply.deltas import check_base
-from context_node.contexts.shard.commands import GrowMessage, Rules
+from context_node.contexts.shard.commands import GrowMessage
 from context_node.contexts.shard.context import Context, IdRow, messages_budget
 from context_node.contexts.shard.message_ids import DIGEST_BYTES
 from context_node.contexts.shard.policies import strategy_for
@@ -50,7 +50,7 @@ from context_node.replication.replica import Replica
 from context_node.service.appends.appends import Appends, Retry
 from context_node.service.lookups import require_context
 from context_node.service.preparation import MessagePreparer, add_sent_beside, count_bare
-from context_node.service.routing import On, Operations, Proposer, write
+from context_node.service.routing import On, Operations, write
 
 REVISIONS_BYTES_MAX = 16 << 20
 """Maximum size of the open messages that a node keeps. They take about twice that in memory."""
@@ -252,11 +252,8 @@ class Deltas(Operations):
     """The operation that saves a delta."""
 
     appends: Appends
-    proposer: Proposer
     preparer: MessagePreparer
     open_revisions: OpenRevisions
-    rules: Rules
-    now_ms: Callable[[], int]
 
     @write(On.SHARD_LEADER)
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:

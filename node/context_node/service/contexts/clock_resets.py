@@ -1,14 +1,13 @@
 """Repairs the times that a wrong clock has left in a shard."""
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.admission.scheduler import gather_all, next_slice
 from context_node.contexts.api.errors import ContextNotFound, Unprocessable, accepted
 from context_node.contexts.shard.clock_resets import SKEW_MS, is_ahead
-from context_node.contexts.shard.commands import ResetClock, ResetTimes, Rules
+from context_node.contexts.shard.commands import ResetClock, ResetTimes
 from context_node.contexts.shard.context import Context, read_meta
 from context_node.contexts.window.items import timestamp
 from context_node.replication.replica import Replica
@@ -24,8 +23,6 @@ CONTEXTS_AT_ONCE = 50
 class ClockResets(Operations):
     """See `contexts.shard.clock_resets`."""
 
-    rules: Rules
-    now_ms: Callable[[], int]
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """A scan holds many records, so a node makes one at a time."""
 

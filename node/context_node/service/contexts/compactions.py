@@ -31,7 +31,6 @@ from context_node.contexts.shard.commands import (
     PutConfig,
     RebuildWindow,
     RewriteWindow,
-    Rules,
     StoredMessage,
     key_use,
 )
@@ -69,7 +68,7 @@ from context_node.service.lookups import (
     until_visible,
 )
 from context_node.service.preparation import MessagePreparer, count_preamble
-from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import present_view
@@ -94,10 +93,7 @@ class Compactions(Operations):
     writes: Writes
     loader: WindowLoader
     runs: Scheduler
-    proposer: Proposer
     preparer: MessagePreparer
-    rules: Rules
-    now_ms: Callable[[], int]
     _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     """One replay at a time: each needs a processor, and all messages in memory."""
 

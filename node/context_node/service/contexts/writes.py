@@ -54,7 +54,6 @@ from context_node.contexts.shard.commands import (
     Purge,
     PutConfig,
     ReportUsage,
-    Rules,
     SwitchBranch,
     Tombstone,
     key_use,
@@ -91,7 +90,7 @@ from context_node.service.preparation import (
     defaults_for,
     preamble_change,
 )
-from context_node.service.routing import On, Operations, Proposer, write
+from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.tokens import find_rates
@@ -107,12 +106,9 @@ class Writes(Operations):
 
     withdrawals: Withdrawals
     loader: WindowLoader
-    proposer: Proposer
     preparer: MessagePreparer
-    rules: Rules
     defaults: Defaults
     has_archive: bool
-    now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
 
     @write(On.SHARD_LEADER)

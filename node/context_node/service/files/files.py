@@ -118,7 +118,6 @@ class Files(Operations):
     bucket: Destination | None
     upload_bytes_per_second: int
     """Rate at which the node proposes chunks of files, for all uploads and shards together."""
-    now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
     corrupt: dict[tuple[int, bytes], Span] = field(default_factory=dict)
     """By shard and digest, the corrupt bytes that this node has found as a leader. `FileScrub`

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -38,8 +37,6 @@ class AuditPage(NamedTuple):
 @dataclass(kw_only=True, eq=False)
 class Audit(Operations):
     """The operations of the audit trail."""
-
-    now_ms: Callable[[], int]
 
     async def record_call(self, event: AuditEvent) -> None:
         """Log a call, and store it if the system group takes it in time. It never fails:

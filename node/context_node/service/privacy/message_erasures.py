@@ -42,7 +42,6 @@ from context_node.contexts.shard.commands import (
     HideCopies,
     Original,
     Recount,
-    Rules,
     StoredMessage,
 )
 from context_node.contexts.shard.context import Context, ContextMeta
@@ -58,7 +57,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
 from context_node.service.positions import find_positions, stored_meta
-from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.storage.errors import StorageError
@@ -98,9 +97,6 @@ class MessageErasures(Operations):
     files: Files
     withdrawals: Withdrawals
     loader: WindowLoader
-    proposer: Proposer
-    rules: Rules
-    now_ms: Callable[[], int]
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """An erasure holds a whole window in memory, so a node makes one at a time."""
 

@@ -24,7 +24,7 @@ from context_node.admission.scheduler import gather_all, in_thread_if, next_slic
 from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
 from context_node.contexts.api.searches import Note, Notes
 from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import Rules, ShareContext
+from context_node.contexts.shard.commands import ShareContext
 from context_node.contexts.shard.context import Context
 from context_node.contexts.shard.erasures import erased_seqs
 from context_node.contexts.shard.sharing import RecallScope, title_of
@@ -95,8 +95,6 @@ class OtherContexts(Operations):
     searches: Searches
     histories: HistoryReader
     tenants: Tenants
-    rules: Rules
-    now_ms: Callable[[], int]
     wait_s: float
     """How long one round of calls may take."""
     _late: dict[int, set[str]] = field(default_factory=dict)

@@ -89,7 +89,6 @@ class Backups(Operations):
     worker: Worker
     """Checkpoints the state databases, and may read them."""
     cluster_id: Callable[[], str]
-    now_ms: Callable[[], int]
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0

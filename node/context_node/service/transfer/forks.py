@@ -35,7 +35,7 @@ from context_node.contexts.apply.checks import check_basis, check_seq, model_bas
 from context_node.contexts.apply.loads import INTERRUPTED, exists
 from context_node.contexts.shard.branches import fork_lineage
 from context_node.contexts.shard.changes import Found
-from context_node.contexts.shard.commands import KeyUse, Rules, StoredMessage, key_use
+from context_node.contexts.shard.commands import KeyUse, StoredMessage, key_use
 from context_node.contexts.shard.context import (
     ACTIVE,
     Context,
@@ -59,7 +59,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_QUERY, patched_rows
 from context_node.service.lookups import describe_context, find_context, find_with_memory
-from context_node.service.routing import On, Operations, Proposer, read
+from context_node.service.routing import On, Operations, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
@@ -99,9 +99,6 @@ class Forks(Operations):
     loads: Loads
     files: Files
     loader: WindowLoader
-    proposer: Proposer
-    rules: Rules
-    now_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
 
     async def fork_context(

@@ -10,7 +10,6 @@ validates them, and changes their records for the shard. A context that passes h
 and every replica can load it.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -36,7 +35,7 @@ from context_node.contexts.api.errors import Stale, Unprocessable, accepted
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.commands import FinishLoad, KeyUse, Rules
+from context_node.contexts.shard.commands import FinishLoad, KeyUse
 from context_node.contexts.shard.context import SEQ_MASK, Config, ContextMeta, WindowRecord
 from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.contexts.shard.loads import (
@@ -212,9 +211,6 @@ class _LoadChecker:
 class Loads(Operations):
     """The operations that load rows. They raise `Unprocessable` for invalid rows, `ContextExists`,
     and `Stale` if the load has ended."""
-
-    rules: Rules
-    now_ms: Callable[[], int]
 
     @write(On.SHARD_LEADER)
     async def restore_context(

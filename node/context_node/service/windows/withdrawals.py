@@ -9,7 +9,7 @@ have some. The leader of the context's shard repeats that until all shards have 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -20,7 +20,6 @@ from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.shard.commands import (
     BeginWithdrawal,
     EndWithdrawals,
-    Rules,
     WithdrawQuotes,
 )
 from context_node.contexts.shard.context import Context, read_record
@@ -52,8 +51,6 @@ class Withdrawals(Operations):
     """The operations that carry out a `Withdrawal`."""
 
     tenants: Tenants
-    rules: Rules
-    now_ms: Callable[[], int]
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
