@@ -291,7 +291,6 @@ class Node:
             upload_bytes_per_second=options.limits.upload_bytes_per_second,
             has_archive=options.archive.is_on,
             bucket=options.bucket,
-            embeddings=self.embeddings,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
             now_ms=self.clock.now_ms,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
 from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
@@ -39,9 +39,6 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_reads import WindowCache, WindowReads
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.storage.disk import Worker
-
-if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
 
 
 class NodeState:
@@ -92,8 +89,6 @@ class ServiceParts:
     random_bytes: Callable[[int], bytes]
     bucket: Destination | None
     """The object storage of files, if there is one."""
-    embeddings: "Embeddings | None"
-    """None without a model."""
 
 
 class _Common(TypedDict):
@@ -153,7 +148,6 @@ class Service:
             lists=self.lists,
             histories=histories,
             searcher=parts.searcher,
-            embeddings=parts.embeddings,
             tenants=self.tenants,
         )
         self.other_contexts = others = OtherContexts(

@@ -117,13 +117,14 @@ class Matches(NamedTuple):
     embeddings: Coverage = "off"
 
 
+@dataclass(frozen=True, kw_only=True)
 class Searcher:
     """The searches of one node in single contexts. Methods raise `Unavailable`."""
 
-    def __init__(self, *, is_on: bool, embeddings: "Embeddings | None" = None) -> None:
-        self._embeddings = embeddings
-        self.is_on = is_on
-        """Whether this node keeps the index. If not, nothing has a score."""
+    is_on: bool
+    """Whether this node keeps the index. If not, nothing has a score."""
+    embeddings: "Embeddings | None"
+    """None without a model."""
 
     async def scores(
         self,
@@ -180,9 +181,9 @@ class Searcher:
         best = await best_matches(found, counts, [searched], count, count)
         sums = {at & SEQ_MASK: total for at, _, _, total in best}
         scores = ranking.bm25(sums, {at & SEQ_MASK: size for at, size, _, _ in best})
-        if self._embeddings is None:
+        if self.embeddings is None:
             return Matches(scores, weights)
-        close, coverage = await self._embeddings.related(
+        close, coverage = await self.embeddings.related(
             context.id, context.meta, searched.branch, text, wait_s
         )
         scores = ranking.with_meanings(scores, close, counts.messages, closeness_min)

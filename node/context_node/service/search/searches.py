@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -63,9 +63,6 @@ from context_node.service.search.searcher import (
     match_words,
     word_weights,
 )
-
-if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
 """Each shard searches its share of this many contexts, up to its own maximum: those with the newest
@@ -136,7 +133,6 @@ class Searches(Operations):
     lists: Lists
     histories: HistoryReader
     searcher: Searcher
-    embeddings: "Embeddings | None"
     tenants: Tenants
 
     @read(On.SHARD_REPLICA)
@@ -251,7 +247,7 @@ class Searches(Operations):
         self, replica: Replica, chosen: Sequence[Chosen], text: str
     ) -> tuple[dict[str, dict[int, float]], Coverage]:
         """By context and seq, the closeness of the messages whose meaning is near the text."""
-        if (embeddings := self.embeddings) is None:
+        if (embeddings := self.searcher.embeddings) is None:
             return {}, "off"
         close: dict[str, dict[int, float]] = {}
         coverage: Coverage = "complete"
@@ -329,7 +325,7 @@ class Searches(Operations):
         """None if only the hash of one of its words has matched."""
         message, whole = msgspec.json.decode(body), message_text(body)
         text, highlights = snippet(whole, weights)
-        if not (highlights or self.embeddings or has_term(whole, weights)):
+        if not (highlights or self.searcher.embeddings or has_term(whole, weights)):
             return None
         role, inserted_at = message["role"], message["inserted_at"]
         return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)
