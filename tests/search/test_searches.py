@@ -102,7 +102,8 @@ async def test_recall_scores_the_neighbours_on_the_branch_and_search_does_not(
         context = replica.context("chat")
         assert context is not None
 
-        scores = (await service.searches.searcher.scores(replica, context, "where")).scores
+        branch = context.meta.branch
+        scores = (await service.searches.searcher.scores(replica, context, "where", branch)).scores
 
         assert scores == pytest.approx({1: scores[1], 3: 0.8 * scores[1]})
         assert await seqs(service, "chat", "where") == [1]

@@ -1,6 +1,6 @@
 """Scores the messages of one branch for a text, for search and for recall.
 
-    found = await searcher.scores(replica, context, "Where did we meet?")
+    found = await searcher.scores(replica, context, "Where did we meet?", branch)
     found.scores    # {41: 7.2, 42: 5.8}
 
 It sees every applied message, needs neither a flush nor the archive, and may be cancelled.
@@ -58,7 +58,7 @@ class Searched:
     """One branch of a context as it was when the search began."""
 
     def __init__(
-        self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow] = ()
+        self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
     ) -> None:
         """`tail` are the context's pending messages."""
         self.ordinal = ordinal
@@ -131,15 +131,16 @@ class Searcher:
         replica: Replica,
         context: Context,
         text: str,
-        branch: Branch | None = None,
+        branch: Branch,
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
         """By seq, how much a message of the branch is worth in a window that ends with `text`;
-        above 0. The default is the active branch. The wait for the embedding model ends after
-        `wait_s`, or at its own time limit. The counts of `others` join those of the branch, so that
-        the scores can be compared with those of other contexts."""
-        searched, terms = _searched(context, branch), query_terms(text)
+        above 0. The wait for the embedding model ends after `wait_s`, or at its own time limit. The
+        counts of `others` join those of the branch, so that the scores can be compared with those
+        of other contexts."""
+        searched = Searched(context.ordinal, context.meta, branch, context.tail)
+        terms = query_terms(text)
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, terms, RECALL_CANDIDATES, wait_s=wait_s, others=others
         )
@@ -150,10 +151,11 @@ class Searcher:
         return Matches(scores, weights, coverage)
 
     async def matches(
-        self, replica: Replica, context: Context, text: str, branch: Branch | None = None
+        self, replica: Replica, context: Context, text: str, branch: Branch
     ) -> Matches:
         """As `scores`, for a list of results: only messages that match themselves."""
-        searched, terms = _searched(context, branch), query_terms(text, is_typed=True)
+        searched = Searched(context.ordinal, context.meta, branch, context.tail)
+        terms = query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, terms, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
         )
@@ -232,11 +234,6 @@ def word_weights(counts: WordCounts) -> dict[str, float]:
         for term, matching in counts.matching.items()
         if matching
     }
-
-
-def _searched(context: Context, branch: Branch | None) -> Searched:
-    meta = context.meta
-    return Searched(context.ordinal, meta, meta.branch if branch is None else branch, context.tail)
 
 
 def _without_erased(
