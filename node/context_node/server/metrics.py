@@ -187,12 +187,13 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
         windows.writes_from_nothing,
     )
+    recalls = node.service.appends.recaller.counts
     yield by_cause(
         "recalls",
         "Questions with recall: recalled, or why it was skipped.",
-        node.recalls.outcomes,
+        recalls.outcomes,
     )
-    yield counter("recalled_tokens", "Tokens of the blocks of recalls.", node.recalls.tokens)
+    yield counter("recalled_tokens", "Tokens of the blocks of recalls.", recalls.tokens)
     yield counter("window_restores", "Reads that began at a checkpoint.", windows.restores)
     yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
     yield counter(

@@ -37,7 +37,6 @@ from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
-from context_node.service.appends.deltas import OpenRevisions
 from context_node.service.files.bucket import BucketWatch
 from context_node.service.files.scrub import FileScrub
 from context_node.service.files.upkeep import FileMover, IdleUploads
@@ -45,7 +44,6 @@ from context_node.service.history import Cold, HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.expiry import Expiry
 from context_node.service.routing import OperationRouter
-from context_node.service.search.recalls import RecallCounts
 from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service, ServiceParts
 from context_node.service.streams.subscriptions import notify_subscriptions
@@ -113,8 +111,6 @@ class Node:
         """The outside services in use. The caller adds those of the parts that it runs."""
         checkpoints = Checkpoints(self.signing_keys, options.version)
         self.windows = WindowCache(options.window_cache_bytes, checkpoints)
-        self.open_revisions = OpenRevisions()
-        self.recalls = RecallCounts()
         self.store = self._make_store()
         self.shards = self.store.shards
         self.health = self._make_health()
@@ -276,10 +272,8 @@ class Node:
             histories=self.histories,
             preparer=preparer,
             cache=self.windows,
-            open_revisions=self.open_revisions,
             runs=self.runs,
             searcher=searcher,
-            recall_counts=self.recalls,
             recall_timeout_s=options.recall_timeout_ms / 1000,
             router=router,
             rules=options.rules,
@@ -504,7 +498,7 @@ class Node:
             if event.kind == "erased":
                 return
             self.windows.forget(event.context_id)
-            self.open_revisions.forget(event.context_id)
+            self.service.deltas.open_revisions.forget(event.context_id)
             if self.histories.cold is not None:
                 self.histories.cold.forget(event.context_id)
         if self._archive_note is not None:
@@ -529,7 +523,7 @@ class Node:
 
     def _on_unreported_purge(self, shard: int) -> None:
         self.windows.forget_shard(shard)
-        self.open_revisions.clear()
+        self.service.deltas.open_revisions.clear()
         self._note_purge()
 
     def _note_purge(self) -> None:

@@ -12,7 +12,7 @@ from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
-from context_node.service.appends.deltas import Deltas, OpenRevisions
+from context_node.service.appends.deltas import Deltas
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.writes import Writes
@@ -28,7 +28,7 @@ from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
 from context_node.service.routing import OperationRouter, Proposer
 from context_node.service.search.other_contexts import OtherContexts
-from context_node.service.search.recalls import RecallCounts, Recaller
+from context_node.service.search.recalls import Recaller
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import Searches
 from context_node.service.streams.streams import StreamReads
@@ -70,10 +70,8 @@ class ServiceParts:
     histories: HistoryReader
     preparer: MessagePreparer
     cache: WindowCache
-    open_revisions: OpenRevisions
     runs: Scheduler
     searcher: Searcher
-    recall_counts: RecallCounts
     recall_timeout_s: float
     router: OperationRouter | None
     """None on a node without a cluster."""
@@ -168,13 +166,14 @@ class Service:
                 others,
                 histories,
                 preparer,
-                parts.recall_counts,
                 parts.recall_timeout_s,
             ),
             defaults=parts.defaults,
         )
         self.deltas = Deltas(
-            **common, appends=self.appends, preparer=preparer, open_revisions=parts.open_revisions
+            **common,
+            appends=self.appends,
+            preparer=preparer,
         )
         self.files = Files(
             **common,

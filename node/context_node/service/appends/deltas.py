@@ -14,7 +14,7 @@ That is only a cache: any leader makes it again from the stored message.
 
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
@@ -99,10 +99,10 @@ class OpenRevision:
             try:
                 self._original = _with_text(self._original, path, change.text)
             except LookupError:
-                field = f"changes[{index}].path"
+                name = f"changes[{index}].path"
                 raise Unprocessable(
-                    f"{field} leads to no string of the message; append the whole message.",
-                    field=field,
+                    f"{name} leads to no string of the message; append the whole message.",
+                    field=name,
                 ) from None
         parts, metadata, source = self._read(delta.message_id)
         for index, part in enumerate(parts):
@@ -253,7 +253,7 @@ class Deltas(Operations):
 
     appends: Appends
     preparer: MessagePreparer
-    open_revisions: OpenRevisions
+    open_revisions: OpenRevisions = field(default_factory=OpenRevisions)
 
     @write(On.SHARD_LEADER)
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:
@@ -361,10 +361,10 @@ def _new_chars(delta: Delta) -> int:
     return sum([len(change.text) for change in delta.changes])
 
 
-def _too_large(field: str, bytes_max: int) -> TooLarge:
+def _too_large(name: str, bytes_max: int) -> TooLarge:
     return TooLarge(
-        f"With this delta, {field} would have more than {bytes_max} bytes.",
-        field=field,
+        f"With this delta, {name} would have more than {bytes_max} bytes.",
+        field=name,
         bytes_max=bytes_max,
     )
 

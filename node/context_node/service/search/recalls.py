@@ -9,7 +9,7 @@ is late never fails the append. docs/design/recall.md has the reasons.
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import get_args
 
@@ -116,8 +116,8 @@ class Recaller:
     others: OtherContexts
     histories: HistoryReader
     preparer: MessagePreparer
-    counts: RecallCounts
     timeout_s: float
+    counts: RecallCounts = field(default_factory=RecallCounts)
 
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
