@@ -45,7 +45,7 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.expiry import Expiry
 from context_node.service.routing import OperationRouter
 from context_node.service.search.searcher import Searcher
-from context_node.service.service import NodeState, Service, ServiceParts
+from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_reads import WindowCache
@@ -267,7 +267,8 @@ class Node:
             )
         preparer = MessagePreparer(options.counting_threads)
         searcher = Searcher(is_on=options.search_index, embeddings=self.embeddings)
-        parts = ServiceParts(
+        return Service(
+            self.state,
             shards=self.shards,
             histories=self.histories,
             preparer=preparer,
@@ -290,7 +291,6 @@ class Node:
             now_ms=self.clock.now_ms,
             random_bytes=self._random_bytes,
         )
-        return Service(parts, self.state)
 
     def _make_engine(self, log: LogStore) -> Engine:
         worker, boot = self._make_worker(self._loop, "commit"), self._random_bytes(8)

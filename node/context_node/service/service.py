@@ -1,7 +1,6 @@
 """Builds the groups of a node's operations, and knows whether the node serves."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import TypedDict
 
 from context_node.admission.streams import StreamBudget
@@ -62,33 +61,6 @@ class NodeState:
         self.is_ready, self._reason = False, reason
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServiceParts:
-    """The parts and settings of a node from which `Service` builds its groups."""
-
-    shards: ShardDirectory
-    histories: HistoryReader
-    preparer: MessagePreparer
-    cache: WindowCache
-    runs: Scheduler
-    searcher: Searcher
-    recall_timeout_s: float
-    router: OperationRouter | None
-    """None on a node without a cluster."""
-    rules: Rules
-    defaults: Defaults
-    stream_lag_max: int
-    stream_budget: StreamBudget
-    upload_bytes_per_second: int
-    has_archive: bool
-    worker: Worker
-    cluster_id: Callable[[], str]
-    now_ms: Callable[[], int]
-    random_bytes: Callable[[int], bytes]
-    bucket: Destination | None
-    """The object storage of files, if there is one."""
-
-
 class _Common(TypedDict):
     """The fields of `Operations`, which every group has."""
 
@@ -103,9 +75,31 @@ class Service:
     """Has one attribute for each group of operations. In a cluster, the groups also handle the
     calls of other nodes."""
 
-    def __init__(self, parts: ServiceParts, node: NodeState) -> None:
-        shards, router, rules, now_ms = parts.shards, parts.router, parts.rules, parts.now_ms
-        histories, preparer = parts.histories, parts.preparer
+    def __init__(
+        self,
+        node: NodeState,
+        *,
+        shards: ShardDirectory,
+        histories: HistoryReader,
+        preparer: MessagePreparer,
+        cache: WindowCache,
+        runs: Scheduler,
+        searcher: Searcher,
+        recall_timeout_s: float,
+        router: OperationRouter | None,
+        rules: Rules,
+        defaults: Defaults,
+        stream_lag_max: int,
+        stream_budget: StreamBudget,
+        upload_bytes_per_second: int,
+        has_archive: bool,
+        worker: Worker,
+        cluster_id: Callable[[], str],
+        now_ms: Callable[[], int],
+        random_bytes: Callable[[int], bytes],
+        bucket: Destination | None,
+    ) -> None:
+        """`router` is None without a cluster, and `bucket` without an object storage of files."""
         loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
@@ -117,19 +111,19 @@ class Service:
             withdrawals=self.withdrawals,
             loader=loader,
             preparer=preparer,
-            defaults=parts.defaults,
-            has_archive=parts.has_archive,
-            random_bytes=parts.random_bytes,
+            defaults=defaults,
+            has_archive=has_archive,
+            random_bytes=random_bytes,
         )
         self.compactions = Compactions(
-            **common, writes=self.writes, loader=loader, runs=parts.runs, preparer=preparer
+            **common, writes=self.writes, loader=loader, runs=runs, preparer=preparer
         )
-        self.policies = NamedPolicies(**common, defaults=parts.defaults)
+        self.policies = NamedPolicies(**common, defaults=defaults)
         self.windows = WindowReads(
             **common,
             histories=histories,
             preparer=preparer,
-            cache=parts.cache,
+            cache=cache,
             withdrawals=self.withdrawals,
         )
         self.reads = Reads(**common, histories=histories)
@@ -138,22 +132,18 @@ class Service:
             **common,
             windows=self.windows,
             histories=histories,
-            stream_lag_max=parts.stream_lag_max,
-            budget=parts.stream_budget,
+            stream_lag_max=stream_lag_max,
+            budget=stream_budget,
         )
         self.searches = Searches(
-            **common,
-            lists=self.lists,
-            histories=histories,
-            searcher=parts.searcher,
-            tenants=self.tenants,
+            **common, lists=self.lists, histories=histories, searcher=searcher, tenants=self.tenants
         )
         self.other_contexts = others = OtherContexts(
             **common,
             searches=self.searches,
             histories=histories,
             tenants=self.tenants,
-            wait_s=parts.recall_timeout_s / 4,
+            wait_s=recall_timeout_s / 4,
         )
         self.appends = Appends(
             **common,
@@ -161,25 +151,15 @@ class Service:
             histories=histories,
             loader=loader,
             preparer=preparer,
-            recaller=Recaller(
-                parts.searcher,
-                others,
-                histories,
-                preparer,
-                parts.recall_timeout_s,
-            ),
-            defaults=parts.defaults,
+            recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
+            defaults=defaults,
         )
-        self.deltas = Deltas(
-            **common,
-            appends=self.appends,
-            preparer=preparer,
-        )
+        self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)
         self.files = Files(
             **common,
-            bucket=parts.bucket,
-            upload_bytes_per_second=parts.upload_bytes_per_second,
-            random_bytes=parts.random_bytes,
+            bucket=bucket,
+            upload_bytes_per_second=upload_bytes_per_second,
+            random_bytes=random_bytes,
         )
         self.erasures = MessageErasures(
             **common, withdrawals=self.withdrawals, files=self.files, loader=loader
@@ -196,15 +176,11 @@ class Service:
             policies=self.policies,
             histories=histories,
             files=self.files,
-            worker=parts.worker,
-            cluster_id=parts.cluster_id,
+            worker=worker,
+            cluster_id=cluster_id,
         )
         self.forks = Forks(
-            **common,
-            loads=self.loads,
-            files=self.files,
-            loader=loader,
-            random_bytes=parts.random_bytes,
+            **common, loads=self.loads, files=self.files, loader=loader, random_bytes=random_bytes
         )
         if router is not None:
             router.serve(vars(self).values())
