@@ -26,7 +26,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast, get_type_hints
 
 from context_node.admission.scheduler import Admission, Caller, next_caller
 from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.members import Members, ShardMap
+from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
 from context_node.contexts.api.errors import Stale, Unavailable
@@ -172,20 +172,6 @@ class OperationRouter:
             return SYSTEM_SHARD
         key: str | int = arguments[0]
         return shard_for(key, self.shards.count) if isinstance(key, str) else key
-
-    @property
-    def number(self) -> int:
-        """The number of this node."""
-        return self.members.number
-
-    @property
-    def node_id(self) -> str:
-        """The id of this node for clients; empty until it has joined."""
-        return self.members.public_id()
-
-    def shard_map(self) -> ShardMap:
-        """The leaders of all shards, as far as this node knows."""
-        return self.reports.shard_map()
 
     @property
     def wait_s_max(self) -> float:

@@ -192,13 +192,13 @@ class Service:
 
     @property
     def node_id(self) -> str:
-        """The id of this node in the shard map; empty without a cluster."""
-        return "" if self._router is None else self._router.node_id
+        """The id of this node in the shard map; empty until it has joined a cluster."""
+        return "" if self._router is None else self._router.members.public_id()
 
     def shard_map(self) -> ShardMap:
         """The leaders of all shards, as far as this node knows."""
         router = self._router
-        return ShardMap(self._shards.count, ()) if router is None else router.shard_map()
+        return ShardMap(self._shards.count, ()) if router is None else router.reports.shard_map()
 
     def leader_name(self, context_id: str) -> str:
         """The name of the node that leads the context's shard, as far as this node knows."""

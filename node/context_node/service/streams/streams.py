@@ -132,7 +132,7 @@ class StreamReads(Operations):
         self._last_handle += 1
         memory, now_s = StreamMemory(self.budget, "other nodes"), asyncio.get_running_loop().time()
         self._followed[self._last_handle] = _Followed(subscription, memory, now_s)
-        return self.router.number, self._last_handle
+        return self.router.members.number, self._last_handle
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
