@@ -42,6 +42,12 @@ class ShardDirectory:
             )
         return replica
 
+    async def current(self, shard: int) -> Replica:
+        """As `replica`, once it has applied all acknowledged writes (H5)."""
+        replica = self.replica(shard)
+        await replica.read_barrier()
+        return replica
+
     def held(self, shard: int) -> Replica | None:
         """The replica of a shard; None if this node has none or is not serving."""
         return self._replicas.get(shard) if self.closed_reason is None else None

@@ -147,8 +147,7 @@ def same_context(replica: Replica, context: Context) -> Context | None:
 
 async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
     """This node's replica of a shard, with all acknowledged writes in its database."""
-    replica = shards.replica(shard)
-    await replica.read_barrier()
+    replica = await shards.current(shard)
     await replica.stored()
     return replica
 

@@ -121,8 +121,7 @@ class NamedPolicies(Operations):
     @read(On.SYSTEM_REPLICA)
     async def get_policy(self, name: str) -> NamedPolicyView:
         """The policy of this name. Raises `PolicyNotFound`, also for a deleted one."""
-        system = self.shards.replica(SYSTEM_SHARD)
-        await system.read_barrier()
+        system = await self.shards.current(SYSTEM_SHARD)
         await take_turn()
         policy = system.machine.policies.get(name)
         if policy is None or policy.record.deleted:
@@ -132,8 +131,7 @@ class NamedPolicies(Operations):
     @read(On.SYSTEM_REPLICA)
     async def list_policies(self) -> list[NamedPolicyView]:
         """All policies that are not deleted, by name."""
-        system = self.shards.replica(SYSTEM_SHARD)
-        await system.read_barrier()
+        system = await self.shards.current(SYSTEM_SHARD)
         await reserve_memory(sum(one.record.size_bytes for one in system.machine.policies.values()))
         return await in_slices(
             _view(policy.record)
@@ -180,8 +178,7 @@ class NamedPolicies(Operations):
         return not any(_lacks(replica, record) for record in records)
 
     async def _records(self) -> list[PolicyRecord]:
-        system = self.shards.replica(SYSTEM_SHARD)
-        await system.read_barrier()
+        system = await self.shards.current(SYSTEM_SHARD)
         return [policy.record for policy in system.machine.policies.values()]
 
     async def _copy(self, record: PolicyRecord) -> None:

@@ -79,8 +79,7 @@ class Audit(Operations):
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
         """`newest_first` of a group's own events, and then of its restored ones."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:
             await replica.stored()
         await take_turn()

@@ -114,8 +114,7 @@ class Lists(Operations):
     @read(On.SHARD_REPLICA)
     async def read_index(self, shard: int) -> int:
         """An index of the shard's log that includes all acknowledged writes."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         return replica.applied_index
 
     @read(On.SHARD_REPLICA)

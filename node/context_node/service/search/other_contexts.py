@@ -164,7 +164,7 @@ class OtherContexts(Operations):
 
     @read(On.SHARD_LEADER)
     async def confirm_leader(self, shard: int) -> None:
-        await self.shards.replica(shard).read_barrier()
+        await self.shards.current(shard)
 
     async def _ask(
         self, asking: Asking, shards: Iterable[int], ask: Callable[[int], Awaitable[Result]]
@@ -199,10 +199,9 @@ class OtherContexts(Operations):
     @read(On.SHARD_LEADER)
     async def find_sentences(self, shard: int, peers: Peers) -> list[Sentence]:
         """What users have said in a shard, and the notes of that in its windows."""
-        replica, is_peer = self.shards.replica(shard), partial(peers.has, tenants=self.tenants)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         replica.machine.check_serves()
-        request = peers.search("", 1)
+        request, is_peer = peers.search("", 1), partial(peers.has, tenants=self.tenants)
         chosen, _ = await choose_contexts(replica, request, 1, is_peer, NOTED_CONTEXTS)
         found: list[Sentence] = []
         for each in chosen:
@@ -242,8 +241,7 @@ class OtherContexts(Operations):
         self, shard: int, peers: Peers, wanted: list[Source], question: str, chars_max: int
     ) -> list[Said]:
         """Mark the contexts of the messages, and read those that a model may still get."""
-        replica, scope = self.shards.replica(shard), peers.scope
-        await replica.read_barrier()
+        replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
         for source in wanted:
             seqs[source[:2]].append(source.seq)

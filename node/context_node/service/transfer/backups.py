@@ -102,8 +102,7 @@ class Backups(Operations):
     @read(On.SHARD_REPLICA)
     async def shard_origin(self, shard: int) -> Restored | None:
         """The complete restore with which a shard began."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         progress = replica.machine.restore
         if progress.is_running or not progress.backup:
             return None
@@ -262,8 +261,7 @@ class Backups(Operations):
     async def restore_part(self, shard: int, part: LoadPart) -> None:
         """Store the next part; an earlier one has no effect. Raises `Unprocessable` for invalid
         rows, a gap, or a restore that has not begun."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         if not is_restoring(replica.machine.restore, part.name):
             return
         if part.batches:
@@ -299,8 +297,7 @@ class Backups(Operations):
     ) -> None:
         """Propose `RestoreEvents` to a shard or the system group. Raises `Unprocessable` if the
         restore has not begun."""
-        replica = self.shards.replica(shard)
-        await replica.read_barrier()
+        replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
 
@@ -328,8 +325,7 @@ class Backups(Operations):
     @write(On.SYSTEM_LEADER)
     async def restore_policies(self, backup: str, records: list[PolicyRecord]) -> list[str]:
         """Add the policies of a backup. Returns the names of those that keep other settings."""
-        system = self.shards.replica(SYSTEM_SHARD)
-        await system.read_barrier()
+        system = await self.shards.current(SYSTEM_SHARD)
         policies = system.machine.policies
         async with self._restoring_policies:
             if system.machine.restore.backup != backup:
