@@ -40,12 +40,12 @@ from context_node.service.lookups import Tenants, pause
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.quotes import INLINE_BYTES_MAX, Said, read_said
 from context_node.service.search.scopes import Peers
-from context_node.service.search.searcher import WordCounts
 from context_node.service.search.searches import (
     Searches,
     ShardMatches,
     candidate_scores,
     choose_contexts,
+    joined_matches,
 )
 
 PROBE_S = 1.0
@@ -101,17 +101,11 @@ class OtherContexts(Operations):
     """By shard, the tenants for which it was late. A large scope of one is no reason for others."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
-        """Those of all shards together."""
+        """Those of the shards that answer in time."""
         ask = partial(
             self.match_peers, peers=asking.peers, question=question, terms=[*query_terms(question)]
         )
-        found = await self._ask(asking, range(self.shards.count), ask)
-        counts = WordCounts()
-        for each in found:
-            counts.add(each.counts)
-        branches = {name: ranges for each in found for name, ranges in each.branches.items()}
-        candidates = [candidate for each in found for candidate in each.candidates]
-        return ShardMatches(counts, candidates, not asking.is_partial, branches=branches)
+        return joined_matches(await self._ask(asking, range(self.shards.count), ask))
 
     async def best_notes(self, asking: Asking, tokens_max: int) -> dict[Source, tuple[str, int]]:
         """By message, the user's best sentences, of about `tokens_max` together, and the weight of
@@ -291,8 +285,7 @@ def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
 ) -> dict[Source, float]:
     """How much the matches and their neighbours are worth in a window, if they are short."""
-    terms = query_terms(question)
-    scores = candidate_scores(found.candidates, terms, weights, found.counts.messages)
+    scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
     for position, score in ranking.best(scores, MATCHES_MAX):
         each = found.candidates[position]

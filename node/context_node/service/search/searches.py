@@ -44,6 +44,7 @@ from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.ranges import Range
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
+from context_node.replication.shards import shard_for
 from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
 from context_node.search.words import iter_stems, query_terms
@@ -184,23 +185,16 @@ class Searches(Operations):
         """The best messages and titles of many contexts, with all acknowledged writes (H5). With
         `peers`, only their visible messages are searched."""
         indexes = await self.lists.read_indexes()
-        counts, is_complete = WordCounts(), True
-        candidates: list[tuple[int, Candidate]] = []
-        coverages: set[Coverage] = set()
+        parts = []
         for shard, index in enumerate(indexes):
-            found = await self.search_shard(shard, index, request, peers)
-            counts.add(found.counts)
-            candidates += [(shard, each) for each in found.candidates]
-            is_complete &= found.is_complete
-            coverages.add(found.embeddings)
+            parts.append(await self.search_shard(shard, index, request, peers))
             await next_slice()
-        weights = word_weights(counts)
-        best = await _best_candidates(
-            [each for _, each in candidates], weights, counts.messages, request
-        )
+        found = joined_matches(parts)
+        weights = word_weights(found.counts)
+        best = await _best_candidates(found, weights, request)
         by_shard: dict[int, list[tuple[Candidate, float]]] = {}
-        for number, score in best:
-            shard, candidate = candidates[number]
+        for candidate, score in best:
+            shard = shard_for(candidate.context_id, self.shards.count)
             by_shard.setdefault(shard, []).append((candidate, score))
         hits: dict[tuple[str, int], Hit] = {}
         loop = asyncio.get_running_loop()
@@ -209,9 +203,9 @@ class Searches(Operations):
             wait_s = max(0.0, until - loop.time())
             for hit in await self.read_hits(shard, indexes[shard], own, weights, wait_s):
                 hits[hit.context_id, hit.seq] = hit
-        order = [(candidates[at][1].context_id, candidates[at][1].seq) for at, _ in best]
+        order = [(each.context_id, each.seq) for each, _ in best]
         return Hits(
-            [hits[key] for key in order if key in hits], is_complete, least_coverage(coverages)
+            [hits[key] for key in order if key in hits], found.is_complete, found.embeddings
         )
 
     @read(On.SHARD_REPLICA)
@@ -451,13 +445,25 @@ def _candidates(
     ]
 
 
+def joined_matches(parts: Sequence[ShardMatches]) -> ShardMatches:
+    """Those of several shards together."""
+    counts = WordCounts()
+    for part in parts:
+        counts.add(part.counts)
+    return ShardMatches(
+        counts,
+        [candidate for part in parts for candidate in part.candidates],
+        all(part.is_complete for part in parts),
+        least_coverage({part.embeddings for part in parts}),
+        {name: ranges for part in parts for name, ranges in part.branches.items()},
+    )
+
+
 def candidate_scores(
-    candidates: Sequence[Candidate],
-    terms: Sequence[str],
-    weights: Mapping[str, float],
-    messages: int,
+    found: ShardMatches, terms: Sequence[str], weights: Mapping[str, float]
 ) -> dict[int, float]:
-    """By position, the scores of the candidates of a search in so many `messages`."""
+    """By position, the scores of the candidates of a search."""
+    candidates = found.candidates
     by_term = [weights.get(term, 0) for term in terms]
     by_words = {
         words: sum([by_term[at] for at in words]) for words in {c.words for c in candidates}
@@ -465,35 +471,27 @@ def candidate_scores(
     sums = {number: by_words[each.words] for number, each in enumerate(candidates)}
     scores = ranking.bm25(sums, {number: each.size for number, each in enumerate(candidates)})
     close = {number: each.closeness for number, each in enumerate(candidates) if each.closeness}
-    return ranking.with_meanings(scores, close, messages)
+    return ranking.with_meanings(scores, close, found.counts.messages)
 
 
 async def _best_candidates(
-    candidates: Sequence[Candidate],
-    weights: Mapping[str, float],
-    messages: int,
-    request: SearchContexts,
-) -> list[tuple[int, float]]:
-    """(position, score) of the results, the best first. Of equal ones the newer is better."""
-    terms = query_terms(request.text, is_typed=True)
-    scores = candidate_scores(candidates, terms, weights, messages)
+    found: ShardMatches, weights: Mapping[str, float], request: SearchContexts
+) -> list[tuple[Candidate, float]]:
+    """The results with their scores, the best first. Of equal ones the newer is better."""
+
+    def rank(scored: tuple[Candidate, float]) -> tuple[float, int, str, int]:
+        candidate, score = scored
+        return -score, -candidate.last_message_at_ms, candidate.context_id, -candidate.seq
+
+    scores = candidate_scores(found, query_terms(request.text, is_typed=True), weights)
     await next_slice()
-    ordered = sorted(
-        (
-            -score,
-            -(each := candidates[number]).last_message_at_ms,
-            each.context_id,
-            -each.seq,
-            number,
-        )
-        for number, score in scores.items()
-    )
+    scored = [(found.candidates[position], score) for position, score in scores.items()]
     taken = Counter[str]()
     best = []
-    for negative, _, context_id, _, number in ordered:
-        taken[context_id] += 1
-        if taken[context_id] <= request.per_context:
-            best.append((number, -negative))
+    for candidate, score in sorted(scored, key=rank):
+        taken[candidate.context_id] += 1
+        if taken[candidate.context_id] <= request.per_context:
+            best.append((candidate, score))
             if len(best) == request.limit:
                 break
     return best
