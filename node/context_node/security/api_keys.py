@@ -29,7 +29,7 @@ from pathlib import Path
 
 import msgspec
 
-from context_node.security.files import fingerprint, replace_file
+from context_node.security.files import Reloadable, replace_file
 from context_node.security.key_format import Identity, Scope, StoredKey, hashed, plain_key
 
 SECRET_BYTES = 32
@@ -229,7 +229,7 @@ HASH_OF_UNKNOWN = hashed("the hash that is compared for an unknown id")
 """Compared for unknown ids, so that they take as long as known ones. No secret has this hash."""
 
 
-class KeyRing:
+class KeyRing(Reloadable):
     """The active keys of a node, from a file, from the environment, and those that `derived`
     returns. After these change, call `refresh`.
 
@@ -254,9 +254,8 @@ class KeyRing:
         self._prefixes: set[str] = set()
         self._prefix_lengths: list[int] = []
         self._cache: dict[str, Identity] = {}
-        self._seen: tuple[int, int, int] | None = None
         self._callbacks: list[Callable[[], None]] = []
-        self.reload()
+        super().__init__(path)
 
     def __len__(self) -> int:
         """The number of active keys without the derived ones."""
@@ -310,21 +309,9 @@ class KeyRing:
         """Call `callback` after each reload of the file. It must not raise."""
         self._callbacks.append(callback)
 
-    def reload_if_changed(self) -> bool:
-        """Reload the file if it changed; returns whether it did. Raises `KeyFileError`; the keys
-        then stay as they were."""
-        if self._path is None or fingerprint(self._path) == self._seen:
-            return False
-        self.reload()
-        return True
-
-    def reload(self) -> None:
-        """Read the file again. Raises `KeyFileError`; the keys then stay as they were."""
+    def _load(self) -> None:
         if self._path is not None:
-            # Before reading, so that a concurrent replacement is detected as a change next time.
-            seen = fingerprint(self._path)
             self._filed = {key.id: key for key in read_keys(self._path)}
-            self._seen = seen
         self.refresh()
 
     def refresh(self) -> None:

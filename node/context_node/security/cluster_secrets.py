@@ -13,7 +13,7 @@ from hashlib import blake2b
 from pathlib import Path
 
 from context_node.security.api_keys import stored_key
-from context_node.security.files import fingerprint
+from context_node.security.files import Reloadable
 from context_node.security.key_format import Scope, StoredKey, plain_key
 
 SECRET_BYTES_MIN = 16
@@ -25,18 +25,16 @@ class SecretError(Exception):
     secret."""
 
 
-class ClusterSecrets:
+class ClusterSecrets(Reloadable):
     """The secrets that a node accepts. Belongs to the event loop's thread."""
 
     def __init__(self, file: Path | None, given: str = "") -> None:
         """Read the secrets from `file`, or without one from `given`, which has the same format.
         Raises `SecretError`."""
         self._file = file
-        self._seen = fingerprint(file) if file is not None else None
-        self._secrets = (
-            _read(file) if file is not None else _parse(given.encode(), "cluster_secret")
-        )
+        self._secrets = _parse(given.encode(), "cluster_secret") if file is None else ()
         self._callbacks: list[Callable[[], None]] = []
+        super().__init__(file)
 
     def __len__(self) -> int:
         return len(self._secrets)
@@ -77,22 +75,8 @@ class ClusterSecrets:
         """Call `callback` whenever the secrets change. It must not raise."""
         self._callbacks.append(callback)
 
-    def reload_if_changed(self) -> bool:
-        """Reload the file if it changed; returns whether it did. Raises `SecretError`; the secrets
-        then stay as they were."""
-        if self._file is None or fingerprint(self._file) == self._seen:
-            return False
-        self.reload()
-        return True
-
-    def reload(self) -> None:
-        """Read the file again. Raises `SecretError`; the secrets then stay as they were."""
-        if self._file is None:
-            return
-        # Before reading, so that a concurrent replacement is detected as a change next time.
-        seen = fingerprint(self._file)
-        secrets = _read(self._file)
-        self._seen = seen
+    def _load(self) -> None:
+        secrets = self._secrets if self._file is None else _read(self._file)
         if secrets != self._secrets:
             self._secrets = secrets
             for callback in self._callbacks:

@@ -4,10 +4,39 @@ import asyncio
 import os
 import stat
 import tempfile
+from abc import ABC, abstractmethod
 from pathlib import Path
 
 LOOK_S = 1.0
 """Interval between looks at a secret that is waited for."""
+
+
+class Reloadable(ABC):
+    """The holder of keys, secrets or certificates from files. Invalid files never replace valid
+    ones: a reload then raises the subclass's error, and changes nothing."""
+
+    def __init__(self, *paths: Path | None) -> None:
+        """Read the files for the first time."""
+        self._paths = [path for path in paths if path is not None]
+        self.reload()
+
+    def reload_if_changed(self) -> bool:
+        """Reload the files if they changed; returns whether they did."""
+        if list(map(fingerprint, self._paths)) == self._seen:
+            return False
+        self.reload()
+        return True
+
+    def reload(self) -> None:
+        """Read the files again."""
+        # Before reading, so that a concurrent replacement is detected as a change next time.
+        seen = list(map(fingerprint, self._paths))
+        self._load()
+        self._seen: list[tuple[int, int, int] | None] = seen
+
+    @abstractmethod
+    def _load(self) -> None:
+        """Read the files, and use their content if it is valid."""
 
 
 class WatchedSecret:

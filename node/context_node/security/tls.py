@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from context_node.security.files import fingerprint
+from context_node.security.files import Reloadable
 
 UTC_TIME, EXPLICIT_VERSION = 0x17, 0xA0
 END = "-----END CERTIFICATE-----"
@@ -64,15 +64,14 @@ class _Contexts:
     validity: Validity | None
 
 
-class Credentials:
+class Credentials(Reloadable):
     """The current TLS contexts. Belongs to the event loop's thread; a reload takes about 1 ms."""
 
     def __init__(self, files: TlsFiles) -> None:
         """Read the files. Raises `TlsError`, so that a node never starts without its configured
         protection."""
         self.files = files
-        self._seen = self._fingerprints()
-        self._current = _read(files)
+        super().__init__(files.certificate, files.key, files.authority)
         # Listening sockets keep this context. The SNI callback switches each new connection to the
         # newest context.
         self.listening = _read(files).accepting
@@ -89,33 +88,13 @@ class Credentials:
         ends first."""
         return self._current.validity
 
-    def reload_if_changed(self) -> bool:
-        """Reload the files if they changed; returns whether they did. Raises `TlsError`; the
-        contexts then stay as they were."""
-        seen = self._fingerprints()
-        if seen == self._seen:
-            return False
-        self.reload()
-        return True
-
-    def reload(self) -> None:
-        """Read the files again. Raises `TlsError`; the contexts then stay as they were."""
-        seen = self._fingerprints()
+    def _load(self) -> None:
         self._current = _read(self.files)
-        self._seen = seen
 
     def _hand_over(
         self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext
     ) -> None:
         connection.context = self._current.accepting
-
-    def _fingerprints(self) -> tuple[object, ...]:
-        files = self.files
-        return tuple(
-            fingerprint(path)
-            for path in (files.certificate, files.key, files.authority)
-            if path is not None
-        )
 
 
 def _certificate(block: str) -> str:

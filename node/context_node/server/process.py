@@ -45,6 +45,7 @@ from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.security.cluster_secrets import ClusterSecrets, SecretError
+from context_node.security.files import Reloadable
 from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
@@ -161,7 +162,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     secrets = None if node.cluster is None else node.cluster.connections.secrets
     keyring = key_ring(settings, secrets)
     # `is not None`, as an empty key ring is false but its file must be watched too.
-    named: list[tuple[str, KeyRing | Credentials | ClusterSecrets | None]] = [
+    named: list[tuple[str, Reloadable | None]] = [
         ("keys", keyring),
         ("certificate", client_tls),
         ("certificate", peer_tls),
@@ -532,7 +533,7 @@ class Reloaded:
     content stays in use."""
 
     name: str
-    held: KeyRing | Credentials | ClusterSecrets
+    held: Reloadable
     complaint: str = ""
     """The last error, so that each is logged only once."""
 
