@@ -56,16 +56,14 @@ class TlsFiles:
     port."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Contexts:
-    accepting: ssl.SSLContext
-    dialing: ssl.SSLContext | None
-    """For connections to other nodes."""
-    validity: Validity | None
-
-
 class Credentials(Reloadable):
     """The current TLS contexts. Belongs to the event loop's thread; a reload takes about 1 ms."""
+
+    to_peers: ssl.SSLContext | None
+    """The context for a connection to another node. Read it again for each connection."""
+    validity: Validity | None
+    """The validity of the node's certificate and its intermediate certificates: of the one that
+    ends first."""
 
     def __init__(self, files: TlsFiles) -> None:
         """Read the files. Raises `TlsError`, so that a node never starts without its configured
@@ -74,27 +72,20 @@ class Credentials(Reloadable):
         super().__init__(files.certificate, files.key, files.authority)
         # Listening sockets keep this context. The SNI callback switches each new connection to the
         # newest context.
-        self.listening = _read(files).accepting
+        self.listening = _context(files, ssl.PROTOCOL_TLS_SERVER)
         self.listening.sni_callback = self._hand_over
 
-    @property
-    def to_peers(self) -> ssl.SSLContext | None:
-        """The context for a connection to another node. Read it again for each connection."""
-        return self._current.dialing
-
-    @property
-    def validity(self) -> Validity | None:
-        """The validity of the node's certificate and its intermediate certificates: of the one that
-        ends first."""
-        return self._current.validity
-
     def _load(self) -> None:
-        self._current = _read(self.files)
+        files = self.files
+        accepting = _context(files, ssl.PROTOCOL_TLS_SERVER)
+        dialing = None if files.authority is None else _context(files, ssl.PROTOCOL_TLS_CLIENT)
+        validity = shortest_validity(files.certificate.read_text("utf-8", "replace"))
+        self._accepting, self.to_peers, self.validity = accepting, dialing, validity
 
     def _hand_over(
         self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext
     ) -> None:
-        connection.context = self._current.accepting
+        connection.context = self._accepting
 
 
 def _certificate(block: str) -> str:
@@ -133,36 +124,14 @@ def _time(tag: int, text: bytes) -> float:
     return datetime.strptime(digits, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()
 
 
-def _read(files: TlsFiles) -> _Contexts:
-    """Load all contexts. Raises `TlsError`."""
-    # All nodes support TLS 1.3, so older versions are not needed between them.
-    oldest = ssl.TLSVersion.TLSv1_2 if files.authority is None else ssl.TLSVersion.TLSv1_3
-    accepting = _with_certificate(files, ssl.Purpose.CLIENT_AUTH, oldest)
-    validity = shortest_validity(files.certificate.read_text("utf-8", "replace"))
-    if files.authority is None:
-        return _Contexts(accepting, None, validity)
-    dialing = _with_certificate(files, ssl.Purpose.SERVER_AUTH, ssl.TLSVersion.TLSv1_3)
-    for context in (accepting, dialing):
-        try:
-            context.load_verify_locations(cafile=os.fspath(files.authority))
-        except (OSError, ssl.SSLError) as error:
-            raise TlsError(
-                f"{files.authority} contains no valid CA certificates: {_reason(error)}"
-            ) from error
-        context.verify_mode = ssl.CERT_REQUIRED
-    return _Contexts(accepting, dialing, validity)
-
-
-def _with_certificate(
-    files: TlsFiles, purpose: ssl.Purpose, version: ssl.TLSVersion
-) -> ssl.SSLContext:
-    protocol = (
-        ssl.PROTOCOL_TLS_SERVER if purpose is ssl.Purpose.CLIENT_AUTH else ssl.PROTOCOL_TLS_CLIENT
-    )
+def _context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
+    """Load the context of a server or a client. Raises `TlsError`."""
     # The system's CAs are not loaded: nodes trust only the given CAs, and clients have no
     # certificates.
     context = ssl.SSLContext(protocol)
-    context.minimum_version = version
+    # All nodes support TLS 1.3, so older versions are not needed between them.
+    oldest = ssl.TLSVersion.TLSv1_2 if files.authority is None else ssl.TLSVersion.TLSv1_3
+    context.minimum_version = oldest
     for path in (files.certificate, files.key):
         try:
             path.open("rb").close()
@@ -176,6 +145,14 @@ def _with_certificate(
             f"{files.certificate} and {files.key} are not a certificate and its private key:"
             f" {_reason(error)}"
         ) from error
+    if files.authority is not None:
+        try:
+            context.load_verify_locations(cafile=os.fspath(files.authority))
+        except (OSError, ssl.SSLError) as error:
+            raise TlsError(
+                f"{files.authority} contains no valid CA certificates: {_reason(error)}"
+            ) from error
+        context.verify_mode = ssl.CERT_REQUIRED
     return context
 
 
