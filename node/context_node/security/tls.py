@@ -12,7 +12,9 @@ reports it only for certificates of peers, and a node does not need another libr
 """
 
 import os
+import re
 import ssl
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,7 +22,8 @@ from pathlib import Path
 from context_node.security.files import Reloadable
 
 UTC_TIME, EXPLICIT_VERSION = 0x17, 0xA0
-END = "-----END CERTIFICATE-----"
+CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+"""Without the text before the certificate, which some tools write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +36,7 @@ class Validity:
 
 def shortest_validity(pem: str) -> Validity | None:
     """The validity of the certificate in `pem` that ends first; None if there is none."""
-    blocks = [part + END for part in pem.split(END)[:-1]]
-    found = [_validity(ssl.PEM_cert_to_DER_cert(_certificate(block))) for block in blocks]
+    found = [_validity(ssl.PEM_cert_to_DER_cert(block)) for block in CERTIFICATE.findall(pem)]
     return min(found, key=lambda one: one.ends, default=None)
 
 
@@ -88,32 +90,24 @@ class Credentials(Reloadable):
         connection.context = self._accepting
 
 
-def _certificate(block: str) -> str:
-    """Without the text before the certificate, which some tools write."""
-    return block[block.index("-----BEGIN CERTIFICATE-----") :]
-
-
 def _validity(der: bytes) -> Validity:
-    _, certificate = _element(der, 0)
-    _, at = _element(der, certificate[0])
-    offset = at[0]
-    if der[offset] == EXPLICIT_VERSION:
-        offset = _element(der, offset)[1][1]
-    for _ in ("serial number", "signature", "issuer"):
-        offset = _element(der, offset)[1][1]
-    _, (begin, _end) = _element(der, offset)
-    begin_tag, begins = _element(der, begin)
-    end_tag, ends = _element(der, begins[1])
-    return Validity(_time(begin_tag, der[slice(*begins)]), _time(end_tag, der[slice(*ends)]))
+    _, certificate = next(_elements(der))
+    _, signed = next(_elements(certificate))
+    fields = [content for tag, content in _elements(signed) if tag != EXPLICIT_VERSION]
+    _serial_number, _signature, _issuer, validity = fields[:4]
+    begins, ends = _elements(validity)
+    return Validity(_time(*begins), _time(*ends))
 
 
-def _element(der: bytes, offset: int) -> tuple[int, tuple[int, int]]:
-    """The tag of the element at `offset`, and where its content begins and ends."""
-    tag, length, offset = der[offset], der[offset + 1], offset + 2
-    if length & 0x80:
-        size = length & 0x7F
-        length, offset = int.from_bytes(der[offset : offset + size], "big"), offset + size
-    return tag, (offset, offset + length)
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """The tag and the content of each element."""
+    while der:
+        tag, length, der = der[0], der[1], der[2:]
+        if length & 0x80:
+            size = length & 0x7F
+            length, der = int.from_bytes(der[:size], "big"), der[size:]
+        yield tag, der[:length]
+        der = der[length:]
 
 
 def _time(tag: int, text: bytes) -> float:
