@@ -6,6 +6,8 @@ It is in the data directory, because clients come back with both after a restart
 import os
 from pathlib import Path
 
+from context_node.security.files import replace_file
+
 NAME = "signing.key"
 KEY_BYTES = 32
 
@@ -17,10 +19,5 @@ def signing_key(data_dir: Path) -> bytes:
         return key
     key = os.urandom(KEY_BYTES)
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = path.with_suffix(".new")
-    with open(new, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(key)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
+    replace_file(path, key)
     return key
