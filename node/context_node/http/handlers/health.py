@@ -12,9 +12,7 @@ longer to build than the rest of an app and most nodes never serve them.
 import asyncio
 import re
 from base64 import b64encode
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 
@@ -32,14 +30,6 @@ METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 CONSOLE = "console/index.html"
 REFERENCE = "console/reference.html"
 RUNBOOK = "http/runbook.html"
-
-
-@dataclass(frozen=True, slots=True)
-class StaticPage:
-    """The body and the headers of a static response."""
-
-    body: bytes
-    headers: dict[str, str]
 
 
 @routes.add("GET", "/health/live", None)
@@ -82,50 +72,40 @@ async def get_openapi(call: Call) -> web.Response:
 async def get_docs(call: Call) -> web.Response:
     """This documentation as a page."""
     needs_key = call.environment.access.keyring is not None
-    return await _static_page(partial(reference, needs_key=needs_key))
+    return await _page(REFERENCE, "style-src-attr 'unsafe-inline'", asks_for_key=needs_key)
 
 
 @routes.add("GET", "/runbook", None, content_type="text/html")
 async def get_runbook(call: Call) -> web.Response:
     """What to do when something is wrong, as a page."""
-    return await _static_page(runbook)
+    # Alerts link to it. The page is part of the node, so that it can be read when other services
+    # are down. `tools/runbook_page.py` renders it from the documentation.
+    return await _page(RUNBOOK)
 
 
 @routes.add("GET", "/", None, content_type="text/html")
 async def get_console(call: Call) -> web.Response:
     """The console: conversations and their windows, in a browser."""
-    return await _static_page(console)
+    return await _page(CONSOLE, "require-trusted-types-for 'script'", "trusted-types dompurify")
 
 
-async def _static_page(build: Callable[[], StaticPage]) -> web.Response:
-    page = await asyncio.to_thread(build)
-    return web.Response(body=page.body, headers=page.headers)
-
-
-@cache
-def console() -> StaticPage:
-    """The console."""
-    return _html_page(
-        file(CONSOLE), "require-trusted-types-for 'script'", "trusted-types dompurify"
-    )
+async def _page(path: str, *directives: str, asks_for_key: bool = True) -> web.Response:
+    html, policy = await asyncio.to_thread(_build_page, path, directives, asks_for_key)
+    headers = {
+        "Content-Type": "text/html; charset=utf-8",
+        "Content-Security-Policy": policy,
+        "Cache-Control": "no-cache",
+    }
+    return web.Response(body=html, headers=headers)
 
 
 @cache
-def reference(*, needs_key: bool) -> StaticPage:
-    """The API reference. Without `needs_key`, it does not ask for one."""
-    html = file(REFERENCE)
-    if not needs_key:
+def _build_page(path: str, directives: tuple[str, ...], asks_for_key: bool) -> tuple[bytes, str]:
+    """A page and its `security_policy`. Only the API reference can be told not to ask for a key."""
+    html = file(path)
+    if not asks_for_key:
         html = html.replace(b"<rapi-doc", b'<rapi-doc allow-authentication="false"', 1)
-    return _html_page(html, "style-src-attr 'unsafe-inline'")
-
-
-@cache
-def runbook() -> StaticPage:
-    """What to do when something is wrong. Alerts link to it.
-
-    The page is part of the node, so that it can be read when other services are down.
-    `tools/runbook_page.py` renders it from the documentation."""
-    return _html_page(file(RUNBOOK))
+    return html, security_policy(html, *directives)
 
 
 def file(path: str) -> bytes:
@@ -148,15 +128,6 @@ def security_policy(html: bytes, *more: str) -> str:
         *more,
     )
     return "; ".join(directives)
-
-
-def _html_page(html: bytes, *directives: str) -> StaticPage:
-    headers = {
-        "Content-Type": "text/html; charset=utf-8",
-        "Content-Security-Policy": security_policy(html, *directives),
-        "Cache-Control": "no-cache",
-    }
-    return StaticPage(html, headers)
 
 
 def _digest(content: bytes) -> str:
