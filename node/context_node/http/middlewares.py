@@ -26,6 +26,7 @@ from context_node.config.settings import KIB, HttpLimits
 from context_node.contexts.api.errors import (
     ApiError,
     OutcomeUnknown,
+    Overloaded,
     RateLimited,
     StorageLimitExceeded,
     Unavailable,
@@ -35,7 +36,6 @@ from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
 from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, TICKET
 from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.handlers.streams import reconnect_response
 from context_node.http.responses import (
     ERROR_STATUS,
     InternalError,
@@ -43,7 +43,7 @@ from context_node.http.responses import (
     RouteNotFound,
     error_response,
 )
-from context_node.http.routing import Route
+from context_node.http.routing import EVENTS, Route
 from context_node.http.schema.parsing import parse_query
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.server import ClientConnection
@@ -171,14 +171,7 @@ class Middlewares:
             connection.mark_authenticated()
         if identity.is_restricted:
             admission = environment.admission
-            try:
-                admission.rates.take(
-                    identity.key_id, identity.requests_per_second, admission.clock()
-                )
-            except RateLimited:
-                if route.query is StreamQuery and "Last-Event-ID" in request.headers:
-                    return reconnect_response()
-                raise
+            admission.rates.take(identity.key_id, identity.requests_per_second, admission.clock())
             auth.confine(identity, route, request.match_info)
         admitted = None
         if not route.is_exempt:
@@ -258,6 +251,11 @@ class Middlewares:
     def _convert_error(self, request: web.Request, error: Exception) -> web.Response:
         """The response in the API's format. Bugs are logged, and not shown."""
         match error:
+            case Overloaded() | RateLimited() | Unavailable() if _resumes_stream(request):
+                # An empty stream, instead of a temporary error. A browser's `EventSource` gives up
+                # at an error, but opens a stream that ended again.
+                headers = {"Content-Type": EVENTS, "Cache-Control": "no-store"}
+                return web.Response(body=b": not ready\n\n", headers=headers)
             case ApiError() if ERROR_STATUS.get(error.code, 500) != 500:
                 return error_response(error)
             case web.HTTPNotFound():
@@ -384,6 +382,11 @@ def _log_access(request: web.Request, status: int, seconds: float) -> None:
 
 def _log_fields(request: web.Request) -> dict[str, str]:
     return {"request_id": request[REQUEST_ID], "method": request.method}
+
+
+def _resumes_stream(request: web.Request) -> bool:
+    route = request.app[ENVIRONMENT].routes.get(request.match_info.route)
+    return route is not None and route.query is StreamQuery and "Last-Event-ID" in request.headers
 
 
 def _preflight_response(request: web.Request, allow: str) -> web.Response:

@@ -47,6 +47,7 @@ CONTEXT = "/v1/contexts/{id}"
 WRITE_ERRORS = (404, 409, 422)
 JSON, MERGE_PATCH = "application/json", "application/merge-patch+json"
 JSON_LINES, MSGPACK = "application/x-ndjson", "application/msgpack"
+EVENTS = "text/event-stream"
 
 RouteHandler = Callable[..., Awaitable[Any]]
 

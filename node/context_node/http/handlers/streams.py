@@ -21,21 +21,14 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from context_node.admission.streams import StreamMemory
-from context_node.contexts.api.errors import (
-    ApiError,
-    ContextNotFound,
-    InvalidRequest,
-    Overloaded,
-    RateLimited,
-    Unavailable,
-)
+from context_node.contexts.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.contexts.api.fields import SEQ_MAX
 from context_node.contexts.api.views import Frame
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot
 from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
-from context_node.http.routing import CONTEXT, PATH, READ, Routes
+from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in
@@ -52,7 +45,6 @@ POLL_S = 2.0
 """Interval at which an idle stream checks that its client is still connected."""
 MISSING_POLL_S = 1.0
 """Interval at which a stream looks for a context that does not exist yet."""
-EVENTS = "text/event-stream"
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
@@ -84,34 +76,6 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
     context, compaction, erased, tombstoned, purged, gap, heartbeat, closing. With a `format`, the
     data of a message is `{seq, messages}`. Browsers authenticate with the subprotocols
     `contextstore.v1` and `contextstore.bearer.KEY`, or with a ticket."""
-    try:
-        return await _stream(call, context_id, query)
-    except (Overloaded, RateLimited, Unavailable):
-        if "Last-Event-ID" not in call.request.headers:
-            raise
-        return reconnect_response()
-
-
-@routes.add("POST", CONTEXT + "/stream-ticket", READ, PATH, statuses=(201,), errors=(404,))
-async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
-    """Create a short-lived ticket for one stream, for clients that cannot set headers."""
-    try:
-        incarnation = await _incarnation(call.service, context_id)
-    except ContextNotFound:
-        incarnation = None  # The stream waits for the context.
-    tickets = call.environment.tickets
-    issued = tickets.issue(context_id, incarnation, call.identity.key_id)
-    return TicketResponse(issued, tickets.ttl_s)
-
-
-def reconnect_response() -> web.Response:
-    """An empty stream, instead of a temporary error. A browser's `EventSource` gives up at an
-    error, but opens a stream that ended again."""
-    headers = {"Content-Type": EVENTS, "Cache-Control": "no-store"}
-    return web.Response(body=b": not ready\n\n", headers=headers)
-
-
-async def _stream(call: Call, context_id: str, query: StreamQuery) -> web.StreamResponse:
     request = call.request
     cursor = _cursor(request, query)
     is_websocket = request.headers.get("Upgrade", "").lower() == "websocket"
@@ -131,6 +95,18 @@ async def _stream(call: Call, context_id: str, query: StreamQuery) -> web.Stream
             return await _follow_by_events(call, slot, source, ids)
         finally:
             source.close()
+
+
+@routes.add("POST", CONTEXT + "/stream-ticket", READ, PATH, statuses=(201,), errors=(404,))
+async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
+    """Create a short-lived ticket for one stream, for clients that cannot set headers."""
+    try:
+        incarnation = await _incarnation(call.service, context_id)
+    except ContextNotFound:
+        incarnation = None  # The stream waits for the context.
+    tickets = call.environment.tickets
+    issued = tickets.issue(context_id, incarnation, call.identity.key_id)
+    return TicketResponse(issued, tickets.ttl_s)
 
 
 class _Source:
