@@ -85,35 +85,28 @@ class Access:
     cors_origins: frozenset[str]
     hosts: Hosts
 
-    def identify(
-        self,
-        request: web.Request,
-        scope: Scope | None,
-        *,
-        is_stream: bool = False,
-        ticket_key: str | None = None,
-        tenant_scope: Scope | None = None,
-    ) -> Identity:
-        """Identify the sender of a request to a route that needs `scope` (None: no key).
+    def identify(self, request: web.Request, route: Route, ticket_key: str | None) -> Identity:
+        """Identify the sender of a request, and check that it has the scope that `route` needs.
 
         If the request has a valid stream ticket, `ticket_key` is the id of the key that created it.
         Raises `Unauthenticated` or `Forbidden`.
         """
         if self.keyring is None:
             if "Origin" in request.headers:
-                self._check_origin(request, is_stream)
+                self._check_origin(request, route.is_stream)
             return ANYONE
-        if scope is None:
+        if route.scope is None:
             return ANYONE
         if ticket_key is not None:
             identity = self.keyring.current(ticket_key)
         else:
             identity = self.keyring.verify(request.headers.get("Authorization"))
-            if identity is None and is_stream:
-                identity = self._verify_subprotocol(request)
+            if identity is None and route.is_stream:
+                identity = _verify_subprotocol(request, self.keyring)
         if identity is None:
             raise Unauthenticated("Send a valid API key as `Authorization: Bearer cs_…`.")
-        require(identity, tenant_scope if tenant_scope and identity.prefix else scope)
+        tenant_scope = route.tenant_scope if identity.prefix else None
+        require(identity, tenant_scope or route.scope)
         return identity
 
     def still_allows(self, identity: Identity, scope: Scope | None) -> bool:
@@ -168,14 +161,6 @@ class Access:
             "Web pages of this origin may not call this node; add the origin to cors_origins.",
             origin=origin[:200],
         )
-
-    def _verify_subprotocol(self, request: web.Request) -> Identity | None:
-        if self.keyring is None:
-            return None
-        for offered in offered_protocols(request):
-            if offered.startswith(PROTOCOL_BEARER):
-                return self.keyring.verify_key(offered[len(PROTOCOL_BEARER) :])
-        return None
 
 
 def require(identity: Identity, scope: Scope, what: str = "This") -> None:
@@ -265,6 +250,13 @@ PREFLIGHT_HEADERS = {
     ),
     "Access-Control-Max-Age": "600",
 }
+
+
+def _verify_subprotocol(request: web.Request, keyring: KeyRing) -> Identity | None:
+    for offered in offered_protocols(request):
+        if offered.startswith(PROTOCOL_BEARER):
+            return keyring.verify_key(offered[len(PROTOCOL_BEARER) :])
+    return None
 
 
 def _host_name(header: str) -> str:

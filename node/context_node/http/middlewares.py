@@ -157,13 +157,7 @@ class Middlewares:
         ticket_key = None
         if ticket is not None:
             request[TICKET], ticket_key = ticket, ticket.key_id
-        request[IDENTITY] = identity = environment.access.identify(
-            request,
-            route.scope,
-            is_stream=route.is_stream,
-            ticket_key=ticket_key,
-            tenant_scope=route.tenant_scope,
-        )
+        request[IDENTITY] = identity = environment.access.identify(request, route, ticket_key)
         connection = request.transport
         if not isinstance(connection, ClientConnection):  # The client has disconnected.
             connection = None
