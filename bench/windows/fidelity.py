@@ -27,7 +27,7 @@ from context_node.contexts.api.errors import ApiError, TooLarge
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.formats import FORMATS
-from context_node.http.schema.parsing import new_messages
+from context_node.http.schema.parsing import read_message
 from context_node.service.preparation import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.rendered_windows import window_as
@@ -71,15 +71,10 @@ class Replay:
         for message in messages:
             body = msgspec.json.encode(message)
             try:
-                read = list(
-                    new_messages(
-                        [msgspec.Raw(body)],
-                        self.exchange.format,
-                        "messages",
-                        len(body),
-                        HttpLimits(),
-                    )
-                )
+                format = self.exchange.format
+                read = [
+                    read_message(msgspec.Raw(body), format, "messages[0]", len(body), HttpLimits())
+                ]
             except ApiError as error:
                 return Outcome(
                     TOO_LARGE if isinstance(error, TooLarge) else REFUSED, detail=str(error)

@@ -34,7 +34,7 @@ from context_node.contexts.shard.commands import (
 )
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.window.items import Item
-from context_node.http.schema.parsing import new_messages
+from context_node.http.schema.parsing import read_message
 from context_node.messages.compression import Compression
 from context_node.messages.parts import saved_tokens
 from context_node.service.preparation import prepare_all
@@ -148,7 +148,7 @@ def has_word(text: str, value: str) -> bool:
 
 def prepare(history: Sequence[Message], method: Compression | None) -> Sequence[PreparedMessage]:
     bodies = [msgspec.Raw(msgspec.json.encode(each)) for each in history]
-    read = [new for body in bodies for new in new_messages([body], "openai", "", 0, HttpLimits())]
+    read = [read_message(body, "openai", "", 0, HttpLimits()) for body in bodies]
     strategy = Strategy(identifiers=True, compress=method)
     return prepare_all(read, DEFAULT_TOKENIZER, False, strategy=strategy)
 

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -15,7 +16,7 @@ from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_
 from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.http.schema.parsing import new_messages
+from context_node.http.schema.parsing import new_messages, read_message
 from context_node.service.preparation import defaults_for, preamble_change, prepare_all
 from context_node.service.windows.window_reads import WindowView
 from formats.validators import Submission
@@ -113,7 +114,8 @@ def prepare_messages(
 ) -> tuple[PreparedMessage, ...]:
     """What the leader makes of a client's messages. Without a format, their shapes tell it."""
     bodies = [msgspec.Raw(msgspec.json.encode(each)) for each in messages]
-    read = list(new_messages(bodies, format, "messages", 0, LIMITS))
+    read_one = partial(read_message, body_bytes=0, limits=LIMITS)
+    read = list(new_messages(bodies, format, "messages", LIMITS, read_one))
     if window_version is not None:
         read = [msgspec.structs.replace(each, window_version=window_version) for each in read]
     return prepare_all(read, defaults.tokenizer, False, defaults.model, strategy)

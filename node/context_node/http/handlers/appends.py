@@ -82,7 +82,7 @@ async def append_messages(
     service, limits = call.service, call.limits
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
-    messages = await _new_messages(body, query.format, upload, limits)
+    messages = await _new_messages(body, query.format, upload)
     if body.window_version is not None:
         messages = [_with_window_version(message, body.window_version) for message in messages]
     if body.parent is not None and body.replaces is not None:
@@ -148,15 +148,15 @@ async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendRe
 
 
 async def _new_messages(
-    body: AppendBody, format: str | None, upload: "Upload", limits: HttpLimits
+    body: AppendBody, format: str | None, upload: "Upload"
 ) -> Sequence[NewMessage]:
     if body.message is not UNSET and bytes(body.message) != b"null":
         if body.messages is not None:
             raise InvalidRequest("Give either message or messages, not both.", field="messages")
-        return (upload.read_message(body.message, format, "message", len(upload.json), limits),)
+        return (upload.read_message(body.message, format, "message"),)
     if body.messages is None:
         raise InvalidRequest("message is required (or messages, for a batch).", field="message")
-    return await upload.read_messages(body.messages, format, "messages", limits)
+    return await upload.read_messages(body.messages, format, "messages")
 
 
 def _with_window_version(message: NewMessage, window_version: int) -> NewMessage:
@@ -203,7 +203,7 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
-        upload = Upload(await read_body(call.request, limits.append_bytes_max), is_replacement)
+        json = await read_body(call.request, limits.append_bytes_max)
     except TooLarge as error:
         raise TooLarge(
             f"The body exceeds {limits.append_bytes_max} bytes. Its files may have"
@@ -211,10 +211,11 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
             " file_bytes_max.",
             **error.details,
         ) from None
-    if len(upload.json) > min(MEDIA_CHARS_MIN, limits.batch_bytes_max):
-        await upload.take_files(limits)
+    upload = Upload(json, limits, is_replacement)
+    if len(json) > min(MEDIA_CHARS_MIN, limits.batch_bytes_max):
+        await upload.take_files()
     if context_id is not None and b"/files" in upload.json and b"/v1" in upload.json:
-        await upload.resolve_references(call.service, context_id, limits)
+        await upload.resolve_references(call.service, context_id)
     return upload
 
 
@@ -224,29 +225,28 @@ class Upload:
     Base64 is decoded in slices, and joined, hashed and measured in a thread, so that other requests
     do not wait. Base64 that a model would read as text is put back, and has the limits of text."""
 
-    __slots__ = ("_found", "_is_replacement", "_key", "_text_bytes", "contents", "json")
+    __slots__ = ("_found", "_is_replacement", "_key", "_limits", "_text_bytes", "contents", "json")
 
-    def __init__(self, json: bytes, is_replacement: bool) -> None:
+    def __init__(self, json: bytes, limits: HttpLimits, is_replacement: bool) -> None:
         self.json = json
         self.contents: dict[bytes, bytes] = {}
         """By digest, the files of the messages that were read."""
+        self._limits = limits
         self._is_replacement = is_replacement
         self._found: dict[bytes, bytes] = {}
         self._key = ""
         self._text_bytes = 0
 
     async def read_messages(
-        self, bodies: Sequence[msgspec.Raw], format: str | None, field: str, limits: HttpLimits
+        self, bodies: Sequence[msgspec.Raw], format: str | None, field: str
     ) -> list[NewMessage]:
         """As `new_messages`, for messages of `json`, in slices."""
-        size = len(self.json)
-        return await in_slices(new_messages(bodies, format, field, size, limits, self.read_message))
+        return await in_slices(new_messages(bodies, format, field, self._limits, self.read_message))
 
-    def read_message(
-        self, data: msgspec.Raw, format: str | None, field: str, body_bytes: int, limits: HttpLimits
-    ) -> NewMessage:
+    def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
         """As `parsing.read_message`, for a message of `json`."""
-        message = read_message(data, format, field, body_bytes, limits)
+        limits = self._limits
+        message = read_message(data, format, field, len(self.json), limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
             return message
         inline, text_files = read_as_text(
@@ -257,16 +257,16 @@ class Upload:
         if _size_with(json, stubs, wanted) <= limits.message_bytes_max:
             inline = wanted
         if any(stub.digest in inline for stub in stubs):
-            self._check_text(_size_with(json, stubs, inline), field, limits)
+            self._check_text(_size_with(json, stubs, inline), field)
             json = self._with_contents(json, inline)
             message = read_message(msgspec.Raw(json), format, field, len(json), limits)
         files = {stub.digest for stub in stubs} - inline
         self.contents.update({digest: self._found[digest] for digest in files})
         return msgspec.structs.replace(message, file_key=self._key) if files else message
 
-    async def take_files(self, limits: HttpLimits) -> None:
+    async def take_files(self) -> None:
         """Replace the files in `json` by stubs. Raises `TooLarge`."""
-        data, end = memoryview(self.json), 0
+        data, end, limits = memoryview(self.json), 0, self._limits
         pieces: list[bytes | memoryview] = []
         for file in find_files(self.json, limits.batch_bytes_max):
             if file is not None:
@@ -280,11 +280,9 @@ class Upload:
         if end:
             self.json = b"".join(pieces)
 
-    async def resolve_references(
-        self, service: Service, context_id: str, limits: HttpLimits
-    ) -> None:
+    async def resolve_references(self, service: Service, context_id: str) -> None:
         """Replace the references in `json` by stubs. Raises an `ApiError`."""
-        body, references = await in_thread(_references, self.json, limits.json_depth_max)
+        body, references = await in_thread(_references, self.json, self._limits.json_depth_max)
         if not references:
             return
         digests = list({digest for _, digest in references})
@@ -292,7 +290,7 @@ class Upload:
         if missing := [digest for digest in digests if digest not in held]:
             raise _unknown_file(missing[0])
         size = sum(held[digest].size_bytes for _, digest in references)
-        if size > (most := REFERENCED_FILES_MAX * limits.file_bytes_max):
+        if size > (most := REFERENCED_FILES_MAX * self._limits.file_bytes_max):
             raise TooLarge(
                 f"The references stand for {size} bytes, and may for {most}; split the request, or"
                 " raise the setting file_bytes_max.",
@@ -350,7 +348,8 @@ class Upload:
                 pieces.append(piece.text.encode())
         return b"".join(pieces)
 
-    def _check_text(self, size: int, field: str, limits: HttpLimits) -> None:
+    def _check_text(self, size: int, field: str) -> None:
+        limits = self._limits
         if size > 2 * limits.message_bytes_max:  # `read_message` knows the exact size.
             raise TooLarge(
                 f"{field} has {size} bytes; a message may have at most {limits.message_bytes_max}"

@@ -129,7 +129,7 @@ async def preview_policy(call: Call) -> web.Response:
         instructions=instructions_json(body.instructions, limits),
         tools=tools_json(body.tools, limits),
     )
-    messages = await upload.read_messages(body.messages or (), None, "messages", limits)
+    messages = await upload.read_messages(body.messages or (), None, "messages")
     operation = PreviewPolicy(settings, messages, body.include_window is True, body.format)
     preview = await call.service.compactions.preview_policy(body.context or "", operation)
     await next_slice()  # Each of these steps goes over two whole windows.

@@ -93,7 +93,7 @@ async def compact_context(
     upload = await read_upload(call, context_id, is_replacement=True)
     body, is_repaired = parsing.decode_repaired(upload.json, _COMPACT, limits.json_depth_max)
     operation = Compact(
-        replacement=await upload.read_messages(body.replacement or (), None, "replacement", limits),
+        replacement=await upload.read_messages(body.replacement or (), None, "replacement"),
         covers=_covers(body),
         through_seq=body.through_seq,
         if_version=body.if_version,

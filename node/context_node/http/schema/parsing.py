@@ -77,8 +77,8 @@ thirty times the size of its JSON."""
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
 
-Reader = Callable[[msgspec.Raw, str | None, str, int, HttpLimits], NewMessage]
-"""`read_message`, or that of an upload."""
+Reader = Callable[[msgspec.Raw, str | None, str], NewMessage]
+"""`read_message` for the messages of one body."""
 
 
 class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -369,12 +369,7 @@ def _is_integer(shape: inspect.Type) -> bool:
 
 
 def new_messages(
-    bodies: Sequence[msgspec.Raw],
-    format: str | None,
-    field: str,
-    body_bytes: int,
-    limits: HttpLimits,
-    read: Reader | None = None,
+    bodies: Sequence[msgspec.Raw], format: str | None, field: str, limits: HttpLimits, read: Reader
 ) -> Iterator[NewMessage]:
     """Read and validate the messages of one request, one by one. Raises `TooLarge`,
     `InvalidRequest`, or `Unprocessable` if two messages have the same id."""
@@ -386,7 +381,7 @@ def new_messages(
         )
     ids, parts = Counter[str | None](), 0
     for index, body in enumerate(bodies):
-        message = (read or read_message)(body, format, f"{field}[{index}]", body_bytes, limits)
+        message = read(body, format, f"{field}[{index}]")
         if (parts := parts + len(message.parts)) > BATCH_PARTS_MAX:
             raise TooLarge(
                 f"The messages of a batch may have at most {BATCH_PARTS_MAX} parts together; split"
