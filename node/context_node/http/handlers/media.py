@@ -220,14 +220,6 @@ async def inline_response(
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
 
 
-async def with_media(
-    service: Service, context_id: str, json: bytes, keys: Collection[str], media: str
-) -> AsyncIterator[bytes]:
-    """One JSON value as a client gets it, in pieces. Raises as `Service.inline_files`."""
-    json = await json_for_clients(json, keys, context_id, media)
-    return await service.files.inline_files([(context_id, json)], keys)
-
-
 async def exported(
     service: Service,
     context_id: str,
@@ -252,7 +244,8 @@ async def exported(
             lines = await in_thread(list, (for_clients(line, keys, context_id) for line in lines))
         chunk = b"".join([line + b"\n" for line in lines])
         hold_body(held + min(inline_bytes(chunk, keys), AHEAD_FILES_MAX * PIECE_BYTES))
-        async for piece in await with_media(service, context_id, chunk, keys, "inline"):
+        chunk = await json_for_clients(chunk, keys, context_id, "inline")
+        async for piece in await service.files.inline_files([(context_id, chunk)], keys):
             yield piece
 
 
