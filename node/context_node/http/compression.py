@@ -6,11 +6,12 @@ and all request bodies are processed in a thread, not on the event loop. Streams
 
 import gzip
 import zlib
+from functools import partial
 
 import zstandard
 from aiohttp import web
 
-from context_node.admission.scheduler import in_thread
+from context_node.admission.scheduler import in_thread, in_thread_if
 
 ZSTD_LEVEL = 1
 GZIP_LEVEL = 1
@@ -33,10 +34,7 @@ async def compress_response(response: web.Response, body: bytes, accept_encoding
     coding = choose(accept_encoding) if accept_encoding else ""
     if not coding:
         return
-    if len(body) > THREAD_ABOVE_BYTES:
-        compressed = await in_thread(compress, coding, body)
-    else:
-        compressed = compress(coding, body)
+    compressed = await in_thread_if(len(body) > THREAD_ABOVE_BYTES, partial(compress, coding, body))
     if len(compressed) >= len(body):
         return
     response.body = compressed

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -11,7 +12,7 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node import formats
-from context_node.admission.scheduler import in_thread
+from context_node.admission.scheduler import in_thread, in_thread_if
 from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import PatchMetadata, Shown
 from context_node.contexts.api.searches import Hits, Notes, SearchContexts
@@ -297,10 +298,7 @@ async def _page_response(
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)
-    if query.format == "parts":
-        json = _encode_page(page, query.format)
-    else:
-        json = await in_thread(_encode_page, page, query.format)
+    json = await in_thread_if(query.format != "parts", partial(_encode_page, page, query.format))
     return await media_response(call, context_id, json, keys, query.media)
 
 
