@@ -5,6 +5,8 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
+from prometheus_client import CollectorRegistry
+
 from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
 from context_node.archive.connections import read_file, unchecked_hosts
@@ -28,8 +30,8 @@ UNCHECKED = (
 )
 
 
-def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Metrics]:
-    """Return the node's archiver and its metrics.
+def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
+    """Return the node's archiver, and add its metrics to `registry`.
 
     The archiver gets every event from the start of the node, and copies only while it runs.
     """
@@ -39,7 +41,7 @@ def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Me
         Postgres(postgres),
         node.options.archive,
         cluster_id=lambda: node.store.cluster_id,
-        now_ms=now_ms,
+        now_ms=node.clock.now_ms,
         jitter=random.random,
         bucket=node.options.bucket,
     )
@@ -50,7 +52,8 @@ def connect_archive(node: Node, now_ms: Callable[[], int]) -> tuple[Archiver, Me
     )
     node.use_archive(cold, archiver.note, archiver.lag)
     node.services[OutsideService.ARCHIVE] = archiver.health
-    return archiver, Metrics(lambda: archive_metrics(archiver, cold))
+    registry.register(Metrics(lambda: archive_metrics(archiver, cold)))
+    return archiver
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:

@@ -48,10 +48,8 @@ class Metrics(Collector):
         return self.read()
 
 
-def node_registry(
-    node: Node, keyring: KeyRing | None, compactors: Compactors, archive: Metrics | None
-) -> CollectorRegistry:
-    """All metrics of a node."""
+def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -> CollectorRegistry:
+    """All metrics of a node, except those of its archive."""
 
     def read() -> Iterator[Metric]:
         yield from node_metrics(node)
@@ -65,8 +63,6 @@ def node_registry(
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
     registry.register(Metrics(read))
-    if archive is not None:
-        registry.register(archive)
     return registry
 
 

@@ -30,6 +30,7 @@ import apsw
 import click
 import uvloop
 from aiohttp import web
+from prometheus_client import CollectorRegistry
 
 from context_node import __version__
 from context_node.admin import balancer
@@ -49,7 +50,7 @@ from context_node.security.files import Reloadable
 from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
-from context_node.server.metrics import Metrics, node_registry
+from context_node.server.metrics import node_registry
 from context_node.server.node import Node, Tasks
 from context_node.server.options import (
     VOCABULARY_BYTES,
@@ -173,11 +174,6 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, shutdown.signalled, number)
     loop.add_signal_handler(signal.SIGHUP, reload_all, files)
-    archiver, archive_metrics = None, None
-    if settings.archive.is_on:
-        from context_node.server.archive import connect_archive  # It loads asyncpg.
-
-        archiver, archive_metrics = connect_archive(node, node.clock.now_ms)
     compactors = Compactors(
         node.runs,
         node.service.compactions.compact,
@@ -187,8 +183,13 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         jitter=random.random,
         tenant_of=(lambda _: "") if keyring is None else keyring.tenant_of,
     )
+    registry, archiver = node_registry(node, keyring, compactors), None
+    if settings.archive.is_on:
+        from context_node.server.archive import connect_archive  # It loads asyncpg.
+
+        archiver = connect_archive(node, registry)
     node.services[OutsideService.SUMMARIES] = compactors.health
-    http_api = build_http_api(node, keyring, archive_metrics, compactors)
+    http_api = build_http_api(node, keyring, registry)
     # Listen before the node is ready, so that probes find a live process and clients get the reason
     # for the wait.
     server = await listen(http_api, settings, client_tls)
@@ -248,10 +249,7 @@ def limit_vocabularies(node: Node) -> None:
 
 
 def build_http_api(
-    node: Node,
-    keyring: KeyRing | None,
-    archive_metrics: Metrics | None,
-    compactors: Compactors,
+    node: Node, keyring: KeyRing | None, registry: CollectorRegistry
 ) -> web.Application:
     settings = node.options
     try:
@@ -266,7 +264,7 @@ def build_http_api(
         admission=node.admission,
         keyring=keyring,
         open_mode=settings.open_mode,
-        registry=node_registry(node, keyring, compactors, archive_metrics),
+        registry=registry,
         cors_origins=settings.cors_origins,
         host=settings.host,
         allowed_hosts=allowed_hosts(settings),
