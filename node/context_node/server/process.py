@@ -150,14 +150,14 @@ def log_internal_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 async def run(settings: Settings, *, is_dev: bool) -> int:
     """As `run_process`, in the running event loop."""
     shutdown = Shutdown()
-    client_tls = credentials(settings.tls_cert_file, settings.tls_key_file)
-    peer_tls = credentials(
-        settings.peer_tls_cert_file, settings.peer_tls_key_file, settings.peer_tls_ca_file
-    )
     try:
+        client_tls = credentials(settings.tls_cert_file, settings.tls_key_file)
+        peer_tls = credentials(
+            settings.peer_tls_cert_file, settings.peer_tls_key_file, settings.peer_tls_ca_file
+        )
         options = node_options(settings, peer_tls)
         node = Node(options, now_ms=now_ms, random_bytes=os.urandom, on_fatal=shutdown.failed)
-    except SecretError as error:
+    except (TlsError, SecretError) as error:
         raise CannotStart(f"{error}.") from error
     limit_vocabularies(node)
     secrets = None if node.cluster is None else node.cluster.connections.secrets
@@ -499,14 +499,10 @@ FILES_POLL_S = 1.0
 def credentials(
     certificate: Path | None, key: Path | None, authority: Path | None = None
 ) -> Credentials | None:
-    """The certificate of a port; None without TLS. Raises CannotStart if the files are not
-    valid."""
+    """The certificate of a port; None without TLS. Raises `TlsError`."""
     if certificate is None or key is None:
         return None
-    try:
-        return Credentials(TlsFiles(certificate, key, authority))
-    except TlsError as error:
-        raise CannotStart(f"{error}.") from error
+    return Credentials(TlsFiles(certificate, key, authority))
 
 
 def key_ring(settings: Settings, secrets: ClusterSecrets | None) -> KeyRing | None:
