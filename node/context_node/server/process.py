@@ -424,8 +424,8 @@ async def report_ready(settings: Settings, node: Node, server: HttpServer, is_de
     """Log that the node serves requests, and print the banner of `contextstore dev`."""
     if is_dev:
         with suppress(Unavailable):  # a corrupt shard, which the log has reported
-            contexts, is_all = await count_contexts(node)
-            click.echo(banner(settings, server.url, contexts, is_all=is_all))
+            views, cursor = await node.service.lists.list_contexts(ListContexts(limit=1000))
+            click.echo(banner(settings, server.url, len(views), is_all=cursor is None))
     logger.info(
         "ready",
         extra={
@@ -465,12 +465,6 @@ Try it:
 
 Ctrl-C stops it.
 """
-
-
-async def count_contexts(node: Node) -> tuple[int, bool]:
-    """The number of active contexts on one page of the list, and whether there are no more."""
-    views, more = await node.service.lists.list_contexts(ListContexts(limit=1000))
-    return len(views), more is None
 
 
 async def stop(settings: Settings, node: Node, server: HttpServer, shutdown: Shutdown) -> None:
