@@ -109,17 +109,19 @@ class Access:
         require(identity, tenant_scope or route.scope)
         return identity
 
-    def still_allows(self, identity: Identity, scope: Scope | None) -> bool:
-        """Whether an identity that was admitted with `scope` still has access to all that it
-        had. Cheap: it compares key ids, not secrets."""
-        if self.keyring is None or scope is None:
+    def still_allows(self, identity: Identity) -> bool:
+        """Whether an identity that was admitted with the scope `read` may still read all that it
+        could. Cheap: it compares key ids, not secrets."""
+        if self.keyring is None:
             return True
         now = self.keyring.current(identity.key_id)
-        return now is not None and scope in now.scopes and identity.prefix.startswith(now.prefix)
+        return (
+            now is not None and Scope.READ in now.scopes and identity.prefix.startswith(now.prefix)
+        )
 
-    def check_still_allowed(self, identity: Identity, scope: Scope) -> None:
+    def check_still_allowed(self, identity: Identity) -> None:
         """For a request that has waited. Raises `Unauthenticated` unless `still_allows`."""
-        if not self.still_allows(identity, scope):
+        if not self.still_allows(identity):
             raise Unauthenticated("The API key was revoked or changed during the request.")
 
     def check_host(self, request: web.Request) -> None:

@@ -19,7 +19,7 @@ from context_node.contexts.api.errors import Overloaded, RateLimited, Unavailabl
 from context_node.http.auth import ANYONE, Access
 from context_node.http.routing import Route
 from context_node.http.tickets import Ticket, Tickets
-from context_node.security.key_format import Identity, Scope
+from context_node.security.key_format import Identity
 from context_node.service.service import Service
 
 RETRY_S = 1
@@ -46,12 +46,11 @@ class HttpCounts:
 
 
 class Slot:
-    """One open stream. Its client was admitted as `identity` with `scope`."""
+    """One open stream. Its client was admitted as `identity`, with the scope `read`."""
 
-    def __init__(self, identity: Identity, scope: Scope | None, memory: StreamMemory) -> None:
+    def __init__(self, identity: Identity, memory: StreamMemory) -> None:
         self.memory = memory
         self.identity = identity
-        self.scope = scope
         self.stop_reason = ""
         self.close_code = WSCloseCode.OK
         self._task: asyncio.Task[None] | None = None
@@ -87,9 +86,7 @@ class OpenStreams:
         return iter(tuple(self._slots))
 
     @contextmanager
-    def slot(
-        self, identity: Identity, scope: Scope | None, ticket: Ticket | None
-    ) -> Iterator[Slot]:
+    def slot(self, identity: Identity, ticket: Ticket | None) -> Iterator[Slot]:
         """Reserve a slot for one stream while the context manager is open. Raises `RateLimited` if
         the key or the ticket has too many, `Overloaded` if all are in use, `Unavailable` after
         `close`."""
@@ -112,7 +109,7 @@ class OpenStreams:
                 retry_after_s=RETRY_S,
                 streams_max=self._streams_max,
             )
-        slot = Slot(identity, scope, StreamMemory(self._budget, identity.key_id))
+        slot = Slot(identity, StreamMemory(self._budget, identity.key_id))
         self._counts.update(owners)
         self._slots.add(slot)
         self._metrics.streams += 1
@@ -133,10 +130,10 @@ class OpenStreams:
         for slot in self:
             slot.stop(reason)
 
-    def stop_revoked(self, is_allowed: Callable[[Identity, Scope | None], bool]) -> None:
+    def stop_revoked(self, is_allowed: Callable[[Identity], bool]) -> None:
         """End the streams whose key no longer has access. Does not wait."""
         for slot in self:
-            if not is_allowed(slot.identity, slot.scope):
+            if not is_allowed(slot.identity):
                 slot.stop(KEY_REVOKED, WSCloseCode.POLICY_VIOLATION)
 
     def _check(self, owner: object, kind: str, setting: str, limit: int) -> None:

@@ -32,7 +32,6 @@ from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
-from context_node.security.key_format import Scope
 from context_node.service.files.files import AHEAD_FILES_MAX, PIECE_BYTES, file_not_found
 from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
@@ -137,7 +136,7 @@ async def _send_file(
     environment = call.environment
     try:
         async for piece in environment.service.files.file_pieces(context_id, digest, start, stop):
-            environment.access.check_still_allowed(call.identity, Scope.READ)
+            environment.access.check_still_allowed(call.identity)
             await response.prepare(call.request)  # Until here an error can set the status.
             environment.metrics.bytes_out += len(piece)
             async with asyncio.timeout(environment.limits.stream_write_timeout_s):

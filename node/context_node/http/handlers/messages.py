@@ -59,7 +59,6 @@ from context_node.http.schema.responses import (
     VersionResponse,
 )
 from context_node.messages.file_stubs import file_keys
-from context_node.security.key_format import Scope
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))
@@ -268,7 +267,7 @@ async def send_lines(
     await response.prepare(call.request)
     try:
         while chunk is not None:
-            call.environment.access.check_still_allowed(call.identity, Scope.READ)
+            call.environment.access.check_still_allowed(call.identity)
             if chunk:
                 call.environment.metrics.bytes_out += len(chunk)
                 # Other exports may wait for the memory of this one.

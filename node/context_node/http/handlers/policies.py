@@ -176,7 +176,7 @@ async def take_compactions(call: Call, query: CompactionsQuery) -> web.Response:
     wait_s = min(float(query.wait_s), call.limits.request_timeout_s * 0.8)
     operation = TakeRanges(query.limit, wait_s, query.policy, call.identity.prefix)
     taken = await _while_connected(call, call.service.compactions.take_ranges(operation))
-    call.environment.access.check_still_allowed(call.identity, Scope.READ)
+    call.environment.access.check_still_allowed(call.identity)
     pieces, keys = await asyncio.to_thread(_encode_ranges, taken, query.format, query.model)
     call.headers["Cache-Control"] = "no-store"
     if keys:

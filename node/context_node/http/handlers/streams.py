@@ -33,7 +33,6 @@ from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in
 from context_node.messages.file_stubs import file_keys, inline_bytes
-from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 from context_node.service.streams.subscriptions import BYTES_PER_PULL
@@ -84,7 +83,7 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
             "Open a WebSocket, or request Server-Sent Events with `Accept: text/event-stream`.",
             field="Accept",
         )
-    with call.environment.streams.slot(call.identity, Scope.READ, request.get(TICKET)) as slot:
+    with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
         source = _Source(call, context_id, query, slot.memory)
         await source.open(cursor)
         try:
