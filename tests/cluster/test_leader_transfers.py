@@ -62,7 +62,7 @@ def other_than(cluster: TestCluster, node: NodeLife) -> NodeLife:
 
 
 def stop_ticks(node: NodeLife) -> None:
-    next(task for task in node.node.tasks._running if task.get_name() == "ticks").cancel()
+    next(task for task in node.node.tasks.running if task.get_name() == "ticks").cancel()
 
 
 # --- pending writes ---------------------------------------------------------------------------

@@ -121,7 +121,7 @@ def test_a_stopping_node_logs_the_leaderships_that_it_hands_over(
         leader = await cluster.leader(0)
         caplog.clear()
         # So that no later tick logs them instead.
-        next(task for task in leader.node.tasks._running if task.get_name() == "ticks").cancel()
+        next(task for task in leader.node.tasks.running if task.get_name() == "ticks").cancel()
         await leader.stop()
         await cluster.stop()
 

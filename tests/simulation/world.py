@@ -203,7 +203,9 @@ class Life:
     @property
     def is_registered(self) -> bool:
         """Whether the node has registered its current version with the cluster."""
-        return self.is_ready and self.node is not None and not self.node.tasks.has("registration")
+        if not self.is_ready or self.node is None:
+            return False
+        return all(task.get_name() != "registration" for task in self.node.tasks.running)
 
     def start(self) -> Process:
         assert not self.is_alive
