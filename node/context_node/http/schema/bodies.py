@@ -40,6 +40,7 @@ from context_node.http.schema.queries import Cursor, Format, Prefix
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")
 ]
+Batch = Annotated[list[msgspec.Raw], Meta(min_length=1, extra_json_schema={"x-items": MESSAGE})]
 NodeNumber = Annotated[int, Meta(ge=1, le=2**22)]
 ReplicaId = Annotated[int, Meta(ge=1, le=2**62)]
 Time = Annotated[int, Meta(ge=0, le=2**45)]
@@ -104,10 +105,7 @@ class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     message `replaces`. Both take a seq or a message id."""
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
-    messages: (
-        Annotated[list[msgspec.Raw], Meta(min_length=1, extra_json_schema={"x-items": MESSAGE})]
-        | None
-    ) = None
+    messages: Batch | None = None
     if_version: Version | None = None
     if_seq: Count | None = None
     """Must equal `last_seq`."""
@@ -259,10 +257,7 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     `messages`. Omitted settings are those of the context, or of a new one."""
 
     context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    messages: (
-        Annotated[list[msgspec.Raw], Meta(min_length=1, extra_json_schema={"x-items": MESSAGE})]
-        | None
-    ) = None
+    messages: Batch | None = None
     policy: PolicyBody | None = None
     token_budget: Budget | None = None
     trigger_ratio: Ratio | None = None
