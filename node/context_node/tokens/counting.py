@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from importlib import resources
+from json import dumps
 from typing import Any, Final, NamedTuple, NoReturn, cast
 
 import msgspec
@@ -433,18 +434,8 @@ def _compact_json(value: Any) -> str:
         return str(msgspec.json.encode(value), "utf-8")
     except UnicodeEncodeError:
         # A lone surrogate. The HTTP layer refuses them, but counting must not fail either.
-        return str(msgspec.json.encode(_sound(value)), "utf-8")
-
-
-def _sound(value: Any) -> Any:
-    """`value` with lone surrogates replaced, as in `count_text`."""
-    if isinstance(value, str):
-        return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-    if isinstance(value, Mapping):
-        return {cast(str, _sound(name)): _sound(item) for name, item in value.items()}
-    if isinstance(value, (list, tuple)):
-        return [_sound(item) for item in value]
-    return value
+        text = dumps(value, ensure_ascii=False, separators=(",", ":"))
+        return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 # --- tokenizers ----------------------------------------------------------------------------------
