@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from context_node import tokens
 from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import open_second_connection
+from support.machine.tokenizers import preload
 from support.machine.waiting import until
 from support.nodes.running_nodes import BY_HAND, append, history, life, message, message_texts, run
 
@@ -20,7 +20,7 @@ def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -
     """S2: the size of pending writes is bounded for each shard. Refused writes were not done, and
     accepted ones are stored."""
 
-    tokens.preload()  # or threads count the messages, which then arrive one by one
+    preload()  # or threads count the messages, which then arrive one by one
 
     async def check() -> None:
         node = await life(

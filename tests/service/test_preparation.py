@@ -11,6 +11,7 @@ from context_node.contexts.api.requests import NewMessage
 from context_node.messages.cuts import all_cuts
 from context_node.service.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
 from support.machine.effort import examples
+from support.machine.tokenizers import preload
 
 
 def text_message(text: str) -> NewMessage:
@@ -18,7 +19,7 @@ def text_message(text: str) -> NewMessage:
 
 
 def test_a_long_batch_is_counted_in_turns_of_the_event_loop() -> None:
-    tokens.preload()
+    preload()
     messages = [text_message(f"{index} is a number. " * 100) for index in range(200)]
     parts = sum(len(message.parts[0]["text"]) for message in messages) // tokens.THREAD_CHARS_MIN
     assert parts > 5
@@ -39,7 +40,7 @@ def test_a_long_batch_is_counted_in_turns_of_the_event_loop() -> None:
 
 
 def test_a_long_message_in_a_batch_is_counted_in_a_thread() -> None:
-    tokens.preload()
+    preload()
     messages = [text_message(text) for text in ("a", "long " * tokens.THREAD_CHARS_MIN, "b")]
     assert are_long(messages)
     prepared_messages = asyncio.run(MessagePreparer(1).make(messages, tokens.DEFAULT_TOKENIZER))

@@ -19,7 +19,6 @@ from context_node.cluster.moves import BLANK_KEPT_S
 from context_node.raft import Role
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, host_node
-from context_node.tokens import preload
 from simulation.administrator import FACTOR, Administrator
 from simulation.archive_end import validate_archive
 from simulation.clients import RESPONSE_S, Clients
@@ -28,6 +27,7 @@ from simulation.loop import BEGIN_S, SimulatedLoop, run_simulated
 from simulation.validator import Validator, Violation
 from simulation.watching import watching
 from simulation.world import ELECTION_TICKS, SHARDS, TICK_S, Life, World
+from support.machine.tokenizers import preload
 
 EVENTS = 20_000
 HEAL_S = 60 * ELECTION_TICKS * TICK_S

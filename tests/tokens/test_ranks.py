@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import pytest
 
-from context_node.tokens import UnknownTokenizer, counting, preload
+from context_node.tokens import UnknownTokenizer, counting
 from context_node.tokens.cache import VocabularyCache
 from context_node.tokens.counting import encoding, packed_ranks
 from context_node.tokens.vocabularies import VOCABULARIES
 from support.machine.project_tools import tool
+from support.machine.tokenizers import preload
 
 make_ranks = tool("make_ranks")
 

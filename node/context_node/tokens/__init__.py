@@ -21,7 +21,6 @@ from context_node.tokens.counting import (
     is_plain_text,
     load,
     needs_thread,
-    preload,
     with_markup,
 )
 from context_node.tokens.rates import find_rates
@@ -43,6 +42,5 @@ __all__ = [
     "is_plain_text",
     "load",
     "needs_thread",
-    "preload",
     "with_markup",
 ]

@@ -499,11 +499,6 @@ async def load(tokenizer: str) -> None:
     await CACHE.load(_VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer))
 
 
-def preload(tokenizer: str = DEFAULT_TOKENIZER) -> None:
-    """Load a tokenizer in this thread, which takes up to a second. Raises as `load`."""
-    short_counter(tokenizer)
-
-
 def encoding(name: str) -> tiktoken.Encoding:
     """The encoding of a vocabulary. Safe from any thread. Raises as `load`."""
     return CACHE.get(name if name in VOCABULARIES else _unknown(name)).encoding
