@@ -547,10 +547,7 @@ def token_counter(name: str) -> Callable[[str], int]:
 
 
 def packed_ranks(name: str) -> bytes:
-    """The packed ranks of a tokenizer. Raises UnknownTokenizer, or ValueError if they are
-    damaged."""
-    if name not in VOCABULARIES:
-        raise UnknownTokenizer(name)
+    """The packed ranks of one of `VOCABULARIES`. Raises ValueError if they are damaged."""
     file = resources.files("context_node.tokens") / "ranks" / f"{name}.zst"
     packed = zstandard.ZstdDecompressor().decompress(
         file.read_bytes(), max_output_size=PACKED_BYTES_MAX

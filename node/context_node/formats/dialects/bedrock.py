@@ -15,7 +15,6 @@ from typing import Any
 from context_node.formats.acceptance import CACHE_MARKS_MAX, ModelRules
 from context_node.formats.dialects.anthropic import input_object
 from context_node.formats.turns import (
-    AS_USER,
     ASSISTANT,
     RECEIVED_TEXT,
     SYSTEM,
@@ -287,10 +286,6 @@ class _Writer:
 
     def write(self, turn: Turn) -> None:
         speaker = turn.speaker
-        if speaker == SYSTEM and not self._rules.is_history:
-            speaker = USER if self.messages or self._seam.role else SYSTEM
-        if speaker != turn.speaker:
-            self._omitted.add_message(turn.message, AS_USER)
         if turn.pieces and request_members(turn.pieces[0].original or {}, "role", "content"):
             self._omitted.add_lost_members(turn.message, [], "bedrock")
         blocks = self._blocks(turn.pieces, speaker)
