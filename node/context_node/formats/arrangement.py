@@ -6,7 +6,7 @@ behind what a model has answered change nothing before that answer, unless they 
 its result.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -19,6 +19,7 @@ from context_node.formats.acceptance import (
     request_id,
     tool_name,
 )
+from context_node.formats.registry import sent_original
 from context_node.formats.templates import for_template
 from context_node.formats.turns import (
     AS_USER,
@@ -84,8 +85,6 @@ class Target(NamedTuple):
     """Of the request."""
     tool_names: Mapping[str, str] = MappingProxyType({})
     """By call id, for results in a history whose calls are elsewhere."""
-    find_original: Callable[[Message], dict[str, Any] | None] = lambda _: None
-    """Gives a message as it came, if that was in the format of the request."""
     alias: str | None = None
     """The app's own name for the model, under which a server may sign its answers."""
 
@@ -214,7 +213,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     """The pieces of a message, with its original if it goes back as it came."""
     if target.rules.is_history:
         return to_pieces(message)
-    role, original = message["role"], target.find_original(message)
+    role, original = message["role"], sent_original(target.format, target.model, message)
     is_other = (
         role == ASSISTANT and "model" in message["metadata"] and target.is_other_writer(message)
     )

@@ -20,14 +20,13 @@ with the seq that it comes from.
 
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
-from functools import partial
 from itertools import groupby
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules, plain_name
+from context_node.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
 from context_node.formats.arrangement import Target, arrange
 from context_node.formats.dialects import anthropic
 from context_node.formats.intake import Intake, Measure, Taken, as_model_reads
@@ -37,14 +36,7 @@ from context_node.formats.preamble import (
     take_instructions,
     write_tools,
 )
-from context_node.formats.registry import (
-    DIALECTS,
-    LISTS,
-    PARTS,
-    find_dialect,
-    sent_original,
-    shown_original,
-)
+from context_node.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
 from context_node.formats.repairs import Repairs, without_top_union
 from context_node.formats.turns import (
     Arrangement,
@@ -297,8 +289,7 @@ def begin(
         return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
     find_dialect(format)
     rules = find_rules(format, model or "")
-    target = Target(rules, plain_name(model or ""), rewrites, format)
-    target = target._replace(find_original=partial(sent_original, format, rules.model), alias=alias)
+    target = Target(rules, rules.model, rewrites, format, alias=alias)
     omitted = Omissions()
     repairs = Repairs()
     if tools and (target.is_claude or target.model.startswith("gpt")):
