@@ -300,7 +300,7 @@ def _begins_step(piece: Piece, turn: Turn) -> bool:
 
 
 def _loose_reasoning(last: Turn) -> list[Piece]:
-    """Take the reasoning at the very end, which was for what comes now."""
+    """Take the reasoning at the very end of a turn, which was for what comes next."""
     loose: list[Piece] = []
     while last.pieces and last.pieces[-1].kind == REASONING:
         loose.insert(0, last.pieces.pop())
@@ -314,7 +314,8 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
     for turn in turns:
         for piece in turn.pieces:
             if piece.kind == REASONING:
-                _drop_last_reasoning(turn, omitted)
+                for loose in reversed(_loose_reasoning(turn)):  # The answer was cut off there.
+                    omitted.add(loose, "reasoning that led to nothing")
                 _drop_reasoning_of_cuts(turn, omitted)
                 break
     turns = [turn for turn in turns if turn.pieces]
@@ -365,12 +366,6 @@ def _ends_with(turns: list[Turn], earlier: str) -> str:
             answered = turn.calls and any(c.results and not is_hosted(c) for c in turn.calls)
             return USER if answered else turn.speaker
     return earlier or (SYSTEM if turns else "")
-
-
-def _drop_last_reasoning(turn: Turn, omitted: Omissions) -> None:
-    """Leave out reasoning that nothing follows: the answer was cut off there."""
-    while turn.pieces and turn.pieces[-1].kind == REASONING:
-        omitted.add(turn.pieces.pop(), "reasoning that led to nothing")
 
 
 def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
