@@ -82,11 +82,11 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
             elif ends.get(id(message)) is turn:
                 del ends[id(message)]
                 if derived:
-                    messages += _derived(derived, turn.speaker, rules, omitted)
+                    messages += _derived(derived, turn.speaker, omitted)
                     derived = []
                 messages += _own(message, turn.speaker, pieces, rules, omitted)
         if derived:
-            messages += _derived(derived, turn.speaker, rules, omitted)
+            messages += _derived(derived, turn.speaker, omitted)
         origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
     seam = arranged.seam
     _number_ids(messages, origins, seam, omitted)
@@ -351,9 +351,7 @@ _ENDINGS = frozenset({"state", "output", "errorText", "approval", "preliminary"}
 # A message that came in another format.
 
 
-def _derived(
-    pieces: list[Piece], speaker: str, rules: ModelRules, omitted: Omissions
-) -> list[dict[str, Any]]:
+def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict[str, Any]]:
     omitted.add_joined(pieces)
     message = pieces[0].message
     parts: list[Part] = []

@@ -45,7 +45,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     seam = arranged.seam
     written: list[tuple[str, list[Piece], list[Part]]] = []
     for turn in arranged.turns:
-        content = [made for piece in turn.pieces for made in _parts(piece, rules, omitted)]
+        content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
         while content and content[-1]["type"] == "reasoning":
             omitted.add(turn.pieces[-1], "reasoning whose answer is left out")
             content.pop()
@@ -92,7 +92,7 @@ def _message(
     return {"role": role, "content": text, **members}
 
 
-def _parts(piece: Piece, rules: ModelRules, omitted: Omissions) -> list[Part]:
+def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
     part = piece.part
     if not piece.is_refused and piece.kind != CALL and omitted.is_as_it_came(piece):
         return [part]

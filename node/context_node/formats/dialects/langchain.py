@@ -167,12 +167,12 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     """`{"messages": […]}`, for `messages_from_dict`."""
     messages: list[dict[str, Any]] = []
     for turn in arranged.turns:
-        if turn.pieces and (data := _own_data(turn, rules, omitted) or _data(turn, rules, omitted)):
+        if turn.pieces and (data := _own_data(turn, omitted) or _data(turn, omitted)):
             messages.append({"type": data["type"], "data": data})
         results = [result for call in turn.calls for result in call.results]
         if rules.named_calls and all(result.original is not None for result in results):
             results = turn.results
-        messages += [_result(result, rules, omitted) for result in results]
+        messages += [_result(result, omitted) for result in results]
     return {"messages": messages}
 
 
@@ -186,7 +186,7 @@ def _members(original: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _own_data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+def _own_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message as it came, if the turn is all of that message, unchanged."""
     original = sole_original(turn.pieces)
     if original is None or len(turn.pieces) != len(turn.pieces[0].message["parts"]):
@@ -208,7 +208,7 @@ def _own_data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, An
     return None if data.get("invalid_tool_calls") and are_objects else data
 
 
-def _data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
     omitted.add_joined(turn.pieces)
     original = sole_original(turn.pieces)
@@ -217,7 +217,7 @@ def _data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] |
     pieces = turn.pieces
     if extra.get("reasoning_content") and pieces[0].position == 0:
         pieces = pieces[1:]
-    blocks = [made for piece in pieces if (made := _block(piece, rules, omitted)) is not None]
+    blocks = [made for piece in pieces if (made := _block(piece, omitted)) is not None]
     content: Any = blocks
     is_list = blocks and isinstance(data.get("content"), list)
     if not is_list and all(block["type"] == "text" and len(block) == 2 for block in blocks):
@@ -240,7 +240,7 @@ def _data(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] |
     return data
 
 
-def _block(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
+def _block(piece: Piece, omitted: Omissions) -> Part | None:
     part = piece.part
     if piece.kind != CALL and not piece.is_refused and omitted.is_as_it_came(piece):
         return part
@@ -273,11 +273,11 @@ def _media(media: Media) -> Part:
     return {**made, "url": media.url} if media.url else {**made, "file_id": media.file_id}
 
 
-def _result(result: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def _result(result: Piece, omitted: Omissions) -> dict[str, Any]:
     own = _members(result.original) if result.original else {}
     value: Any = contents(result)
     if not isinstance(value, str):
-        value = [made for piece in value if (made := _block(piece, rules, omitted)) is not None]
+        value = [made for piece in value if (made := _block(piece, omitted)) is not None]
     if own and omitted.is_as_it_came(result) and isinstance(own.get("content"), (str, list)):
         value = own["content"]
     elif own:

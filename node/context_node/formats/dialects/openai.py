@@ -333,7 +333,7 @@ def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Par
         return _own_part(piece.part)
     if piece.kind in (TEXT, REASONING):
         return {"type": "text", "text": piece.text}
-    made = media_part(piece, rules) if role == USER else None
+    made = _media_part(piece) if role == USER else None
     if made is None:
         omitted.add(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")
     return made
@@ -346,7 +346,7 @@ def _own_part(part: Part) -> Part:
     return part if part["type"] == "text" and len(part) == 2 else without_nulls(part)
 
 
-def media_part(piece: Piece, rules: ModelRules) -> Part | None:
+def _media_part(piece: Piece) -> Part | None:
     """Media in a user's message, None where OpenAI takes none such."""
     part, media = piece.part, piece.media
     if media is None:
@@ -581,7 +581,7 @@ def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str
                 message["content"] = original["content"]
         messages.append(message)
         for piece in media:
-            made = media_part(piece, rules)
+            made = _media_part(piece)
             if made is None:
                 omitted.add(result, f"OpenAI takes no {piece.part['type']} of this kind")
             else:
