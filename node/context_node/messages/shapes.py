@@ -28,15 +28,12 @@ class FormatError(ValueError):
 
 def compact(value: Any) -> str:
     """The compact JSON of a value."""
-    return _encode(value).decode()
+    return msgspec.json.encode(value).decode()
 
 
 def as_text(value: Any) -> str:
     """A string as it is, and any other value as compact JSON."""
     return value if isinstance(value, str) else compact(value)
-
-
-_encode = msgspec.json.Encoder().encode
 
 
 def decoded_object(text: str) -> dict[str, Any] | None:
