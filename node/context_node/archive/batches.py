@@ -33,7 +33,7 @@ from context_node.contexts.shard.context import (
     BodyRow,
     Context,
     ContextMeta,
-    UnsealedRow,
+    CopiedMessage,
     archived_upto,
     read_meta,
 )
@@ -317,12 +317,12 @@ class _Inserted(msgspec.Struct, frozen=True, gc=False):
 _inserted = msgspec.json.Decoder(_Inserted)
 
 
-def _unsealed(replica: Replica, context: Context) -> list[UnsealedRow]:
+def _unsealed(replica: Replica, context: Context) -> list[CopiedMessage]:
     rows = list(hot_rows(replica, context, context.meta.sealed_seq + 1, context.meta.last_seq))
     names = [column_values(row.body).id or "" for row in rows]
     ids = id_rows(context, names, replica.store) if rows else {}
     return [
-        UnsealedRow(row.body, row.info, ids.get(at)) for row, at in zip(rows, names, strict=True)
+        CopiedMessage(row.body, row.info, ids.get(at)) for row, at in zip(rows, names, strict=True)
     ]
 
 

@@ -26,8 +26,8 @@ from context_node.archive.rows import (
     joined_columns,
     listed_column,
     message_columns,
-    message_data,
     patched_columns,
+    read_messages,
     with_digest,
 )
 from context_node.contexts.shard.commands import StoredMessage
@@ -379,9 +379,8 @@ class Postgres:
                 rows = await connection.fetch(
                     statement, context_id, incarnation, first, last, bytes_max
                 )
-        return [
-            _stored(context_id, incarnation, seq, raw.encode(), data) for seq, raw, data in rows
-        ]
+        found = read_messages(context_id, incarnation, rows)
+        return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
 
     @asynccontextmanager
     async def _fenced(self, shard: int, term: int) -> AsyncIterator[tuple[Any, str]]:
@@ -442,11 +441,3 @@ class Postgres:
                 with suppress(asyncpg.InterfaceError):
                     connection.terminate()
                 raise
-
-
-def _stored(
-    context_id: str, incarnation: int, seq: int, raw: bytes, node_data: bytes
-) -> StoredMessage:
-    """The message of a row. That of a damaged row is empty, which no valid message is."""
-    data = message_data(context_id, incarnation, seq, raw, node_data)
-    return StoredMessage(seq, b"", b"") if data is None else StoredMessage(seq, raw, data.info)

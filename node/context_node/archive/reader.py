@@ -17,14 +17,15 @@ from context_node.archive import schema as sql
 from context_node.archive.connections import Connector, open_pool, uri_errors
 from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
-from context_node.archive.rows import message_data, verified
+from context_node.archive.rows import read_messages, verified
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.audit import AuditEvent
 from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.context import IdRow
+from context_node.contexts.shard.context import CopiedMessage
 
 CONTEXTS_AT_ONCE: Final = 200
 PAGE_MESSAGES: Final = 1_000
+PAGE_BYTES: Final = 1 << 20
 COMMAND_TIMEOUT_S: Final = 600.0
 """Sorting the ids of millions of contexts takes Postgres a while."""
 
@@ -44,17 +45,6 @@ class ArchivedContextRow(NamedTuple):
     incarnation: int
     archived_seq: int
     node_data: bytes | None
-
-
-class MessageRow(NamedTuple):
-    """A message with its original bytes, its stored info and the stored response of its id."""
-
-    seq: int
-    raw: bytes
-    info: bytes
-    id_row: IdRow | None
-    is_damaged: bool = False
-    """Whether the row does not match its digest. The other fields but `seq` are then empty."""
 
 
 class Stray(NamedTuple):
@@ -195,11 +185,6 @@ class ArchiveReader:
         none."""
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
-    async def next_seq(self, context_id: str, incarnation: int, first: int) -> int | None:
-        """The first seq from `first` on that is there; None if there is none."""
-        found = await self._value(sql.NEXT_SEQ, context_id, incarnation, first)
-        return None if found is None else int(found)
-
     async def whole_upto(self, row: ArchivedContextRow, last_seq: int) -> int:
         """The last seq, at most `last_seq`, up to which no message is missing. It can be beyond the
         archived position, because of an unfinished batch."""
@@ -214,15 +199,28 @@ class ArchiveReader:
 
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
-    ) -> list[MessageRow]:
-        """The messages of [first, last] that are there, in order. Reads at most `PAGE_MESSAGES`
-        seqs, and stops at `bytes_max` bytes; at least one message if there is any among these seqs.
-        """
+    ) -> dict[int, CopiedMessage]:
+        """The messages of [first, last] that are there, as `read_messages` returns them. Reads at
+        most `PAGE_MESSAGES` seqs, and stops at `bytes_max` bytes; at least one message if there is
+        any among these seqs."""
         upto = min(last, first + PAGE_MESSAGES - 1)
         rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)
-        return [
-            _message(context_id, incarnation, seq, raw.encode(), data) for seq, raw, data in rows
-        ]
+        return read_messages(context_id, incarnation, rows)
+
+    async def history(
+        self, context_id: str, incarnation: int, first: int, last: int
+    ) -> AsyncIterator[tuple[int, CopiedMessage | None]]:
+        """Each seq of [first, last] with its message: None if that is missing, and empty if it is
+        damaged."""
+        while first <= last:
+            page = await self.messages(context_id, incarnation, first, last, bytes_max=PAGE_BYTES)
+            if page:
+                end = max(page) + 1
+            else:
+                end = await self._value(sql.NEXT_SEQ, context_id, incarnation, first) or last + 1
+            for seq in range(first, min(end, last + 1)):
+                yield seq, page.get(seq)
+            first = end
 
     @asynccontextmanager
     async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
@@ -248,12 +246,3 @@ class ArchiveReader:
         if self._pool is None:
             raise ArchiveError("closed", "the archive is not connected")
         return self._pool
-
-
-def _message(
-    context_id: str, incarnation: int, seq: int, raw: bytes, node_data: bytes
-) -> MessageRow:
-    data = message_data(context_id, incarnation, seq, raw, node_data)
-    if data is None:
-        return MessageRow(seq, b"", b"", None, is_damaged=True)
-    return MessageRow(seq, raw, data.info, data.id)

@@ -7,7 +7,7 @@ other. The digest shows accidents; it is no signature.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from typing import Any
@@ -17,7 +17,7 @@ import msgspec
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.context import Context, IdRow, UnsealedRow, exported_record
+from context_node.contexts.shard.context import Context, CopiedMessage, IdRow, exported_record
 from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
 from context_node.contexts.window.preambles import encode_preamble
 
@@ -27,6 +27,7 @@ _BETWEEN, _BETWEEN_RAW = "\x1e", b"\x1e"
 """Separates the values of a joined column. JSON text never contains it unescaped (RFC 8259, section
 7), and neither does a role."""
 _DIGEST_BYTES = 8
+_DAMAGED = CopiedMessage(b"", b"", None)
 _NUL = re.compile(rb"(?<!\\)(?:\\\\)*\\u0000")
 
 
@@ -116,6 +117,19 @@ def message_data(
         return None
 
 
+def read_messages(
+    context_id: str, incarnation: int, rows: Iterable[tuple[int, str, bytes]]
+) -> dict[int, CopiedMessage]:
+    """The messages in rows of `schema.READ`, by seq and in the same order. That of a damaged row is
+    empty, which no valid message is."""
+    found = {}
+    for seq, text, node_data in rows:
+        raw = text.encode()
+        data = message_data(context_id, incarnation, seq, raw, node_data)
+        found[seq] = _DAMAGED if data is None else CopiedMessage(raw, data.info, data.id)
+    return found
+
+
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
@@ -145,7 +159,7 @@ def context_row(
     context: Context,
     seq: int,
     held: int,
-    unsealed: Sequence[UnsealedRow] = (),
+    unsealed: Sequence[CopiedMessage] = (),
     held_revision: int = 0,
     patched: Sequence[PatchedRow] = (),
 ) -> ArchivedContext:

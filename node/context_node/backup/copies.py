@@ -8,7 +8,6 @@ end = copy.end(context_id, meta, window, preamble)
 """
 
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,7 +16,7 @@ from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import (
     ArchivePosition,
     ContextMeta,
-    IdRow,
+    CopiedMessage,
     KeyRange,
     Preview,
     WindowRecord,
@@ -33,14 +32,6 @@ from context_node.storage.state.packing import pack
 from context_node.storage.state.state_store import name_hash
 
 
-class CopiedMessage(NamedTuple):
-    """A message with its JSON body, its encoded `Info`, and the row of its id if it has one."""
-
-    body: bytes
-    info: bytes
-    id_row: IdRow | None
-
-
 class ContextCopy:
     """Collects what the end of a load needs to know about the messages that were sent."""
 
@@ -54,7 +45,8 @@ class ContextCopy:
     def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
         """The batch with the next messages. Raises one of `MALFORMED`."""
         batch = RowBatch(self.last_seq + 1, [], [])
-        for body, info, row in messages:
+        for message in messages:
+            body, info, row = message.body, message.info, message.id_row
             self.last_seq = seq = self.last_seq + 1
             self.history_bytes += len(body)
             batch.messages.append(pack(body, info))

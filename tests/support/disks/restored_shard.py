@@ -7,11 +7,11 @@ from random import Random
 
 from msgspec.structs import replace
 
-from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded
+from context_node.backup.copies import ContextCopy, as_loaded
 from context_node.backup.row_checks import parse_record
 from context_node.contexts.api.results import Done, Put
 from context_node.contexts.shard.commands import CopyPolicy, FinishLoad
-from context_node.contexts.shard.context import read_record
+from context_node.contexts.shard.context import CopiedMessage, read_record
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows
 from context_node.contexts.shard.policies import policy_decoder

@@ -20,7 +20,7 @@ import apsw
 import msgspec
 from msgspec.structs import replace
 
-from context_node.backup.copies import ContextCopy, CopiedMessage, as_loaded, new_window
+from context_node.backup.copies import ContextCopy, as_loaded, new_window
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.file_objects import read_chunks
@@ -42,6 +42,7 @@ from context_node.contexts.shard.context import (
     SEQ_MASK,
     Context,
     ContextMeta,
+    CopiedMessage,
     IdRow,
     read_meta,
     read_record,

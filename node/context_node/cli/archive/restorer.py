@@ -15,8 +15,8 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow
-from context_node.backup.copies import ContextCopy, CopiedMessage, chunks
+from context_node.archive.reader import ArchivedContextRow, ArchiveReader
+from context_node.backup.copies import ContextCopy, chunks
 from context_node.backup.erasures import KnownErasures
 from context_node.backup.row_checks import MALFORMED
 from context_node.cli.archive.verifier import Comparison, compare_messages
@@ -25,6 +25,7 @@ from context_node.cli.remote.concurrency import for_each, in_order
 from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.shard.context import (
     ContextMeta,
+    CopiedMessage,
     WindowRecord,
     read_record,
     read_unsealed,
@@ -89,7 +90,7 @@ class Restorable:
     meta: ContextMeta
     window: WindowRecord
     last_seq: int
-    unsealed: Mapping[int, MessageRow]
+    unsealed: Mapping[int, CopiedMessage]
     """By seq, the messages from the first open one on. They have no rows of their own."""
     preamble: bytes = b""
     """Its own instructions and tools, as stored."""
@@ -115,10 +116,7 @@ async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restor
     if meta.last_seq > last_seq:
         last_seq = await archive.whole_upto(row, meta.last_seq)
     if unsealed and last_seq >= meta.sealed_seq:
-        rows = {
-            seq: MessageRow(seq, each.body, each.info, each.id_row)
-            for seq, each in enumerate(unsealed, meta.sealed_seq + 1)
-        }
+        rows = dict(enumerate(unsealed, meta.sealed_seq + 1))
         return Restorable(row, meta, window, meta.last_seq, rows, preamble)
     return Restorable(row, meta, window, last_seq, {}, preamble)
 
@@ -284,8 +282,8 @@ class Restorer:
             yield RowBatch()
         while copy.last_seq < context.last_seq:
             page = await self._page(context, copy.last_seq + 1)
-            yield copy.messages(CopiedMessage(one.raw, one.info, one.id_row) for one in page)
-            self._count(len(page), len(page), sum(len(message.raw) for message in page))
+            yield copy.messages(page)
+            self._count(len(page), len(page), sum(len(message.body) for message in page))
             for file in copy.take_new_files():
                 content = await self._archive.file(row.id, row.incarnation, file.digest)
                 if content is None:
@@ -297,7 +295,7 @@ class Restorer:
                     yield chunks(file.digest, start, content[start : start + PART_BYTES])
                 self._count(0, 0, len(content))
 
-    async def _page(self, context: Restorable, first: int) -> list[MessageRow]:
+    async def _page(self, context: Restorable, first: int) -> list[CopiedMessage]:
         """The messages from `first` up to the next missing one. Raises `ContextFailed` if `first`
         itself is missing or a message is damaged, or `ArchiveError`."""
         row, last = context.row, context.last_seq - len(context.unsealed)
@@ -306,9 +304,9 @@ class Restorer:
         page = await self._archive.messages(
             row.id, row.incarnation, first, last, bytes_max=PART_BYTES
         )
-        if damaged := [message.seq for message in page if message.is_damaged]:
+        if damaged := [seq for seq, message in page.items() if not message.body]:
             raise ContextFailed(f"Message {damaged[0]} is damaged in the archive. {_REPAIR}")
-        whole = [message for seq, message in enumerate(page, first) if message.seq == seq]
+        whole = [page[seq] for expected, seq in enumerate(page, first) if seq == expected]
         if not whole:
             raise ContextFailed(
                 f"The archive lacks message {first}, although it had confirmed it. {_REPAIR}"

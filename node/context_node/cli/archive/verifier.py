@@ -13,14 +13,13 @@ from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
 import msgspec
 
 from context_node.archive.errors import ArchiveError
-from context_node.archive.reader import ArchivedContextRow, ArchiveReader, MessageRow, Stray
+from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
 from context_node.archive.rows import verified
 from context_node.backup.row_checks import MALFORMED
 from context_node.cli.remote.client import (
@@ -33,7 +32,7 @@ from context_node.cli.remote.client import (
 )
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.shard.context import read_meta, read_unsealed
+from context_node.contexts.shard.context import CopiedMessage, read_meta, read_unsealed
 from context_node.contexts.window.items import info_decoder
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, split_at_stubs, written
@@ -53,7 +52,6 @@ LATE = "not archived yet"
 EXPORT = "/export?media=reference&omitted=true"
 """A reference has the hash of its file, so contents need not be downloaded."""
 
-PAGE_BYTES = 1 << 20
 RANGES_MAX = 20
 
 
@@ -210,12 +208,10 @@ class Verifier:
             if record and not read_meta(record).rows.file_changes:
                 return
         digests: set[bytes] = set()
-        read, first = partial(self._archive.messages, row.id, row.incarnation), 1
-        while first <= upto and (page := await read(first, upto, bytes_max=PAGE_BYTES)):
-            for message in page:
+        async for _, message in self._archive.history(row.id, row.incarnation, 1, upto):
+            if message is not None:
                 with suppress(*MALFORMED):  # it is reported already
                     digests.update(file.digest for file in info_decoder.decode(message.info).files)
-            first = page[-1].seq + 1
         for digest in digests:
             if (content := await self._archive.file(row.id, row.incarnation, digest)) is not None:
                 self.report.size_bytes += len(content)
@@ -252,10 +248,9 @@ class Verifier:
         present = await find_context(self._client, context_id)
         if present is None or int(present["incarnation"]) != incarnation:
             return
-        missing, seq = Ranges(), 0
-        async for body in _archived_bodies(self._archive, context_id, incarnation, upto):
-            seq += 1
-            if body is None:
+        missing = Ranges()
+        async for seq, message in self._archive.history(context_id, incarnation, 1, upto):
+            if message is None:
                 missing.add(seq)
         if missing.count:
             self._found("missing", context_id, f"{missing.count:,} messages: {missing}")
@@ -330,7 +325,7 @@ async def compare_messages(
     context_id: str,
     incarnation: int,
     upto: int,
-    unsealed: Mapping[int, MessageRow] | None = None,
+    unsealed: Mapping[int, CopiedMessage] | None = None,
 ) -> Comparison:
     """Compare the messages up to seq `upto` in the cluster and in the archive. The last ones may
     be `unsealed`, which have no rows. Raises `ContextStoreError` or `ArchiveError`."""
@@ -339,7 +334,7 @@ async def compare_messages(
         result, digest = Comparison(), blake2b(digest_size=32)
         patched = await archive.patched(context_id, incarnation)
         patches = {row.seq: row.members for row in patched or ()}
-        bodies = _archived_bodies(archive, context_id, incarnation, upto)
+        history = archive.history(context_id, incarnation, 1, upto)
         async for line in lines(chunks):
             if result.messages == upto:
                 result.newer += 1  # Read newer messages too, so that the connection can be reused.
@@ -347,10 +342,11 @@ async def compare_messages(
             result.messages = seq = result.messages + 1
             result.size_bytes += len(line)
             digest.update(line + b"\n")
-            body = unsealed[seq].raw if unsealed and seq in unsealed else await anext(bodies, None)
-            if body is None:
+            message = unsealed[seq] if unsealed and seq in unsealed else (await anext(history))[1]
+            if message is None:
                 result.missing.add(seq)
                 continue
+            body = message.body
             if body and seq in patches:
                 body = patched_body(body, patches[seq])
             body = await _with_references(archive, context_id, incarnation, body)
@@ -365,23 +361,6 @@ async def compare_messages(
         return result
 
     return await client.download(context_path(context_id) + EXPORT, read, retry_s=HISTORY_RETRY_S)
-
-
-async def _archived_bodies(
-    archive: ArchiveReader, context_id: str, incarnation: int, upto: int
-) -> AsyncIterator[bytes | None]:
-    """The archived messages from seq 1 to `upto`, with None for each missing one."""
-    seq = 1
-    while seq <= upto:
-        page = await archive.messages(context_id, incarnation, seq, upto, bytes_max=PAGE_BYTES)
-        if page:
-            end = page[-1].seq + 1
-        else:
-            end = min(await archive.next_seq(context_id, incarnation, seq) or upto + 1, upto + 1)
-        bodies = {message.seq: message.raw for message in page}
-        for each in range(seq, end):
-            yield bodies.get(each)
-        seq = end
 
 
 async def _merged_by_id(

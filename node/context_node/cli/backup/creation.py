@@ -39,8 +39,6 @@ MSGPACK = "application/msgpack"
 NICENESS = 10
 """The command often runs on the machine of a node, whose requests come first."""
 
-ARCHIVE_PAGE_BYTES = 8 << 20
-
 
 class NodeSource:
     """A running cluster, through any of its nodes. Methods raise `BackupError`."""
@@ -220,9 +218,8 @@ async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) 
 async def _archived(
     archive: ArchiveReader, context_id: str, incarnation: int, first: int, last: int
 ) -> list[StoredMessage]:
-    found: list[StoredMessage] = []
-    read = partial(archive.messages, context_id, incarnation, bytes_max=ARCHIVE_PAGE_BYTES)
-    while first <= last and (rows := await read(first, last)):
-        found += [StoredMessage(row.seq, row.raw, row.info) for row in rows if not row.is_damaged]
-        first = rows[-1].seq + 1
-    return found
+    return [
+        StoredMessage(seq, message.body, message.info)
+        async for seq, message in archive.history(context_id, incarnation, first, last)
+        if message is not None and message.body
+    ]

@@ -365,8 +365,8 @@ class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     others."""
 
 
-class UnsealedRow(msgspec.Struct, frozen=True, array_like=True):
-    """A message after `sealed_seq`, with its JSON body, encoded `Info` and the row of its id."""
+class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
+    """A message with its JSON body, its encoded `Info`, and the row of its id if it has one."""
 
     body: bytes
     info: bytes
@@ -378,8 +378,8 @@ class Record(msgspec.Struct, array_like=True):
 
     meta: ContextMeta
     window: msgspec.Raw
-    unsealed: Sequence[UnsealedRow] = ()
-    """Only in an archive, which has rows only for the messages up to `sealed_seq`."""
+    unsealed: Sequence[CopiedMessage] = ()
+    """The messages after `sealed_seq`. Only in an archive, which has no rows for them."""
 
 
 class DecodedRecord(NamedTuple):
@@ -598,7 +598,7 @@ class Context:
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
-    def record(self, unsealed: Sequence[UnsealedRow] = ()) -> bytes:
+    def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
         """The bytes to store. `unsealed` is for an archive."""
         self.meta.window.tokens = self.window.tokens
         window = self.window
@@ -618,7 +618,7 @@ class Context:
 
 
 def encode_record(
-    meta: ContextMeta, window: WindowRecord, unsealed: Sequence[UnsealedRow] = ()
+    meta: ContextMeta, window: WindowRecord, unsealed: Sequence[CopiedMessage] = ()
 ) -> bytes:
     """The inverse of `read_record`."""
     return _encode(Record(meta, msgspec.Raw(_encode(window)), unsealed))
@@ -674,7 +674,7 @@ def read_meta(record: bytes) -> ContextMeta:
     return _records.decode(record).meta
 
 
-def read_unsealed(record: bytes) -> Sequence[UnsealedRow]:
+def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
     """The last messages in an archived record. Raises `msgspec.MsgspecError`."""
     return _records.decode(record).unsealed
 

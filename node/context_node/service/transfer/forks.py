@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import room_bytes
-from context_node.backup.copies import ContextCopy, CopiedMessage, chunks, meta_upto, new_window
+from context_node.backup.copies import ContextCopy, chunks, meta_upto, new_window
 from context_node.backup.row_checks import message_id
 from context_node.contexts.api.errors import (
     ApiError,
@@ -40,6 +40,7 @@ from context_node.contexts.shard.context import (
     ACTIVE,
     Context,
     ContextMeta,
+    CopiedMessage,
     KeyRange,
     SideRows,
     context_size_bytes,
