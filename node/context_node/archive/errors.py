@@ -3,8 +3,8 @@
 No message contains a password or the text of a conversation.
 """
 
-import ssl
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 import asyncpg  # type: ignore[import-untyped]
 
@@ -38,40 +38,27 @@ class MessagesMissing(ArchiveError):
         self.held = held
 
 
-class archive_errors:
+@contextmanager
+def archive_errors() -> Iterator[None]:
     """Convert errors of asyncpg, the network and TLS to `ArchiveError`."""
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: object
-    ) -> None:
-        if error is None or isinstance(error, ArchiveError):
-            return
-        if isinstance(error, asyncpg.PostgresError):
-            # Without the error's detail, which may quote a message.
-            raise ArchiveError(
-                classify_sqlstate(error.sqlstate or ""),
-                f"Postgres: {error.args[0] if error.args else 'no reason given'}",
-            ) from error
-        if isinstance(error, TimeoutError):
-            raise ArchiveError("timeout", "Postgres did not respond in time") from error
-        if isinstance(error, FileNotFoundError | PermissionError) and "Connect call" not in str(
-            error
-        ):
+    try:
+        yield
+    except asyncpg.PostgresError as error:
+        # Without the error's detail, which may quote a message.
+        raise ArchiveError(
+            classify_sqlstate(error.sqlstate or ""),
+            f"Postgres: {error.args[0] if error.args else 'no reason given'}",
+        ) from error
+    except TimeoutError as error:
+        raise ArchiveError("timeout", "Postgres did not respond in time") from error
+    # asyncpg can raise internal errors when a server stops in the middle of a response.
+    except (OSError, asyncpg.InterfaceError, asyncpg.InternalClientError) as error:
+        what = f"Postgres cannot be reached: {error}"
+        if isinstance(error, FileNotFoundError | PermissionError) and "Connect call" not in what:
             # A missing or unreadable file, not a firewall. The error does not name the file.
             files = "sslrootcert, sslcert, sslkey, sslcrl or a socket"
-            what = (
-                f"Postgres cannot be reached: {error}; check that the node may read each file that"
-                f" its URI names ({files})"
-            )
-            raise ArchiveError("unreachable", what) from error
-        # asyncpg can raise internal errors when a server stops in the middle of a response.
-        if isinstance(
-            error, ssl.SSLError | OSError | asyncpg.InterfaceError | asyncpg.InternalClientError
-        ):
-            raise ArchiveError("unreachable", f"Postgres cannot be reached: {error}") from error
+            what += f"; check that the node may read each file that its URI names ({files})"
+        raise ArchiveError("unreachable", what) from error
 
 
 CAUSES = (

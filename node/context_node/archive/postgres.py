@@ -209,14 +209,13 @@ class Postgres:
             return False
         _, _, held, revisions = held_columns(contexts)
         columns = (*context_columns(contexts, shard), term, raised_by, held, *joined, revisions)
-        with archive_errors():
-            async with self._statement() as connection:
-                try:
-                    row = await connection.fetchrow(
-                        sql.ADD_BATCH.format(schema=self._schema), *columns, listed_column(contexts)
-                    )
-                except asyncpg.UniqueViolationError:
-                    return False
+        async with self._statement() as connection:
+            try:
+                row = await connection.fetchrow(
+                    sql.ADD_BATCH.format(schema=self._schema), *columns, listed_column(contexts)
+                )
+            except asyncpg.UniqueViolationError:
+                return False
         if row is None:
             return False
         if row["behind"]:
@@ -297,10 +296,9 @@ class Postgres:
     async def last_erasure(self, shard: int) -> int:
         """The number of the shard's newest record of an erasure; 0 without one. Raises
         `ArchiveError`."""
-        with archive_errors():
-            async with self._statement() as connection:
-                statement = sql.LAST_ERASURE.format(schema=self._schema)
-                return int(await connection.fetchval(statement, shard))
+        async with self._statement() as connection:
+            statement = sql.LAST_ERASURE.format(schema=self._schema)
+            return int(await connection.fetchval(statement, shard))
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
         """Copy records of erasures. Raises `Fenced`, `ArchiveError`."""
@@ -374,11 +372,10 @@ class Postgres:
         """Read messages [first, last] in the given direction, until they have `bytes_max` bytes or
         more; at least one if there is any. Raises `ArchiveError`."""
         statement = (sql.READ_DESCENDING if descending else sql.READ).format(schema=self._schema)
-        with archive_errors():
-            async with self._statement() as connection:
-                rows = await connection.fetch(
-                    statement, context_id, incarnation, first, last, bytes_max
-                )
+        async with self._statement() as connection:
+            rows = await connection.fetch(
+                statement, context_id, incarnation, first, last, bytes_max
+            )
         found = read_messages(context_id, incarnation, rows)
         return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
 
@@ -397,12 +394,13 @@ class Postgres:
     async def _statement(self) -> AsyncIterator[Any]:
         """A connection for one statement. It needs no explicit transaction if the session keeps its
         timeout."""
-        async with self._connection() as connection:
-            if self._connector.has_pooler:
-                async with self._limited(connection):
+        with archive_errors():
+            async with self._connection() as connection:
+                if self._connector.has_pooler:
+                    async with self._limited(connection):
+                        yield connection
+                else:
                     yield connection
-            else:
-                yield connection
 
     @asynccontextmanager
     async def _transaction(self) -> AsyncIterator[Any]:

@@ -133,10 +133,9 @@ class ArchiveReader:
     async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
         """All contexts; of the same id the newest incarnation first. If you stop early, close the
         generator (`aclosing`)."""
-        with archive_errors():
-            async with self._listed(sql.CONTEXTS, prefix) as rows:
-                async for row in rows:
-                    yield ArchivedContextRow(*row)
+        async with self._listed(sql.CONTEXTS, prefix) as rows:
+            async for row in rows:
+                yield ArchivedContextRow(*row)
 
     async def record(self, row: ArchivedContextRow) -> bytes | None:
         """The stored record of a context; None if its row is damaged."""
@@ -175,10 +174,9 @@ class ArchiveReader:
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
         """Messages beyond the archived position of their context, or without a context. Scans the
         whole table. If you stop early, close the generator (`aclosing`)."""
-        with archive_errors():
-            async with self._listed(sql.STRAY, prefix) as rows:
-                async for row in rows:
-                    yield Stray(*row)
+        async with self._listed(sql.STRAY, prefix) as rows:
+            async for row in rows:
+                yield Stray(*row)
 
     async def newest_seq(self, context_id: str, incarnation: int) -> int:
         """The newest message of a context, also beyond its archived position; 0 if there is
@@ -226,12 +224,13 @@ class ArchiveReader:
     async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
         """The rows of one snapshot, a few at a time. Their reader may take any time."""
         moment = {"isolation": "repeatable_read", "readonly": True}
-        async with self._held().acquire() as connection, connection.transaction(**moment):
-            await connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
-            # `connection.cursor` would prepare a named statement and leave it in a pooler's
-            # session.
-            asked = await connection.prepare(statement.format(schema=self._schema))
-            yield asked.cursor(prefix, prefetch=CONTEXTS_AT_ONCE)
+        with archive_errors():
+            async with self._held().acquire() as connection, connection.transaction(**moment):
+                await connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+                # `connection.cursor` would prepare a named statement and leave it in a pooler's
+                # session.
+                asked = await connection.prepare(statement.format(schema=self._schema))
+                yield asked.cursor(prefix, prefetch=CONTEXTS_AT_ONCE)
 
     async def _rows(self, statement: str, *values: Any) -> list[Any]:
         with archive_errors():
