@@ -100,7 +100,7 @@ class Postgres:
             try:
                 async with self._transaction() as connection:
                     if only_reads:
-                        held = dict(await connection.fetch(sql.META.format(schema=self._schema)))
+                        held = dict(await connection.fetch(self._sql(sql.META)))
                         self._check_owner(held.get("cluster_id"), options.schema, cluster_id)
                         return str(held["archive_id"])
                     return await self._migrate(connection, options.schema, cluster_id)
@@ -142,10 +142,10 @@ class Postgres:
         # Check first: `IF NOT EXISTS` needs the permission to create even for existing objects, and
         # the role may have lost it since.
         if not await connection.fetchval(sql.HAS_SCHEMA, schema):
-            await connection.execute(sql.MAKE_SCHEMA.format(schema=self._schema))
+            await connection.execute(self._sql(sql.MAKE_SCHEMA))
         if not await connection.fetchval(sql.HAS_META, schema):
-            await connection.execute(sql.MAKE_META.format(schema=self._schema))
-        held = dict(await connection.fetch(sql.META.format(schema=self._schema)))
+            await connection.execute(self._sql(sql.MAKE_META))
+        held = dict(await connection.fetch(self._sql(sql.META)))
         self._check_owner(held.get("cluster_id", cluster_id), schema, cluster_id)
         version = int(held.get("version", 0))
         if version > len(sql.MIGRATIONS):
@@ -155,7 +155,7 @@ class Postgres:
                 f" {len(sql.MIGRATIONS)}: run a newer version",
             )
         for migration in sql.MIGRATIONS[version:]:
-            await connection.execute(migration.format(schema=self._schema))
+            await connection.execute(self._sql(migration))
         archive_id: str = held.get("archive_id") or uuid.uuid4().hex
         if version < len(sql.MIGRATIONS):
             meta = [
@@ -163,7 +163,7 @@ class Postgres:
                 ("version", str(len(sql.MIGRATIONS))),
                 ("archive_id", archive_id),
             ]
-            await connection.executemany(sql.PUT_META.format(schema=self._schema), meta)
+            await connection.executemany(self._sql(sql.PUT_META), meta)
         return archive_id
 
     @staticmethod
@@ -212,7 +212,7 @@ class Postgres:
         async with self._statement() as connection:
             try:
                 row = await connection.fetchrow(
-                    sql.ADD_BATCH.format(schema=self._schema), *columns, listed_column(contexts)
+                    self._sql(sql.ADD_BATCH), *columns, listed_column(contexts)
                 )
             except asyncpg.UniqueViolationError:
                 return False
@@ -233,9 +233,7 @@ class Postgres:
         """Write a batch in steps. Some of its rows may exist."""
         has_met = False
         async with self._fenced(shard, term) as (connection, raised_by):
-            if behind := await connection.fetch(
-                sql.BEHIND.format(schema=self._schema), *held_columns(contexts)
-            ):
+            if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
                 raise MessagesMissing(dict(behind))
             # First, because rows that an earlier leader wrote must equal those of the batch.
             for context in contexts:
@@ -243,9 +241,9 @@ class Postgres:
             for at in range(0, len(messages), ROWS_AT_ONCE):
                 has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
             if patched := patched_columns(contexts):
-                await connection.execute(sql.PUT_PATCHED.format(schema=self._schema), *patched)
+                await connection.execute(self._sql(sql.PUT_PATCHED), *patched)
             await connection.execute(
-                sql.PUT_CONTEXTS.format(schema=self._schema),
+                self._sql(sql.PUT_CONTEXTS),
                 *context_columns(contexts, shard),
                 listed_column(contexts),
             )
@@ -257,11 +255,11 @@ class Postgres:
         seqs = sorted({each.seq for each in context.erasures})
         for at in range(0, len(seqs), ROWS_AT_ONCE):
             rows = await connection.fetch(
-                sql.SOME_MESSAGES.format(schema=self._schema),
+                self._sql(sql.SOME_MESSAGES),
                 *(context.context_id, context.incarnation, seqs[at : at + ROWS_AT_ONCE]),
             )
             await connection.executemany(
-                sql.CHANGE_MESSAGE.format(schema=self._schema),
+                self._sql(sql.CHANGE_MESSAGE),
                 [erased_row(context, seq, raw.encode(), data) for seq, raw, data in rows],
             )
 
@@ -269,13 +267,11 @@ class Postgres:
         """Insert messages that are not there. Returns whether some were. These must be equal: an
         older leader wrote them and did not record its position."""
         columns = message_columns(messages)
-        done = await connection.execute(sql.PUT_MESSAGES.format(schema=self._schema), *columns)
+        done = await connection.execute(self._sql(sql.PUT_MESSAGES), *columns)
         if done == f"INSERT 0 {len(messages)}":
             return False
         asked = (columns[0], columns[1], columns[2], columns[6])
-        if (
-            seq := await connection.fetchval(sql.DIFFERING.format(schema=self._schema), *asked)
-        ) is not None:
+        if (seq := await connection.fetchval(self._sql(sql.DIFFERING), *asked)) is not None:
             raise ArchiveError(
                 "differs",
                 f"the archive and this cluster have different messages {seq} of a context: was the"
@@ -291,14 +287,13 @@ class Postgres:
         `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
-            await connection.executemany(sql.PUT_POLICY.format(schema=self._schema), rows)
+            await connection.executemany(self._sql(sql.PUT_POLICY), rows)
 
     async def last_erasure(self, shard: int) -> int:
         """The number of the shard's newest record of an erasure; 0 without one. Raises
         `ArchiveError`."""
         async with self._statement() as connection:
-            statement = sql.LAST_ERASURE.format(schema=self._schema)
-            return int(await connection.fetchval(statement, shard))
+            return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
         """Copy records of erasures. Raises `Fenced`, `ArchiveError`."""
@@ -307,18 +302,14 @@ class Postgres:
             for number, one in events
         ]
         async with self._fenced(shard, term) as (connection, _):
-            statement = sql.PUT_ERASURES.format(schema=self._schema)
-            await connection.execute(statement, shard, *zip(*rows, strict=True))
+            await connection.execute(self._sql(sql.PUT_ERASURES), shard, *zip(*rows, strict=True))
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
         """Erase contexts, given as (id, incarnation). Raises `Fenced`, `ArchiveError`."""
+        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
         async with self._fenced(shard, term) as (connection, _):
             for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
-                await connection.execute(
-                    statement.format(schema=self._schema),
-                    [one[0] for one in contexts],
-                    [one[1] for one in contexts],
-                )
+                await connection.execute(self._sql(statement), names, incarnations)
             await self._drop_files(connection, shard, contexts, [])
 
     async def add_files(
@@ -327,7 +318,7 @@ class Postgres:
         """Note that a context, given as (id, incarnation), has these files, by digest. Returns the
         digests whose chunks must follow. Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
-            statement = sql.ADD_FILES.format(schema=self._schema)
+            statement = self._sql(sql.ADD_FILES)
             rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
         return [digest for (digest,) in rows]
 
@@ -337,7 +328,7 @@ class Postgres:
         """Write (digest, number, data) of added files. Raises `Fenced`, `ArchiveError`."""
         async with self._fenced(shard, term) as (connection, _):
             rows = [(shard, *chunk) for chunk in chunks]
-            await connection.executemany(sql.PUT_CHUNK.format(schema=self._schema), rows)
+            await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
 
     async def keep_files(
         self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
@@ -354,10 +345,9 @@ class Postgres:
         kept: Sequence[bytes],
     ) -> None:
         names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
-        statement = sql.DROP_FILES.format(schema=self._schema)
-        if rows := await connection.fetch(statement, names, incarnations, kept):
+        if rows := await connection.fetch(self._sql(sql.DROP_FILES), names, incarnations, kept):
             digests = [digest for (digest,) in rows]
-            await connection.execute(sql.DROP_CHUNKS.format(schema=self._schema), shard, digests)
+            await connection.execute(self._sql(sql.DROP_CHUNKS), shard, digests)
 
     async def read(
         self,
@@ -371,7 +361,7 @@ class Postgres:
     ) -> list[StoredMessage]:
         """Read messages [first, last] in the given direction, until they have `bytes_max` bytes or
         more; at least one if there is any. Raises `ArchiveError`."""
-        statement = (sql.READ_DESCENDING if descending else sql.READ).format(schema=self._schema)
+        statement = self._sql(sql.READ_DESCENDING if descending else sql.READ)
         async with self._statement() as connection:
             rows = await connection.fetch(
                 statement, context_id, incarnation, first, last, bytes_max
@@ -379,13 +369,16 @@ class Postgres:
         found = read_messages(context_id, incarnation, rows)
         return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
 
+    def _sql(self, statement: str) -> str:
+        """A statement for the schema of this archive."""
+        return statement.format(schema=self._schema)
+
     @asynccontextmanager
     async def _fenced(self, shard: int, term: int) -> AsyncIterator[tuple[Any, str]]:
         """A connection in a transaction that has raised the fence, and that transaction's id."""
         with archive_errors():
             async with self._transaction() as connection:
-                statement = sql.RAISE_FENCE.format(schema=self._schema)
-                raised_by = await connection.fetchval(statement, shard, term)
+                raised_by = await connection.fetchval(self._sql(sql.RAISE_FENCE), shard, term)
                 if raised_by is None:
                     raise Fenced(shard)
                 yield connection, raised_by
