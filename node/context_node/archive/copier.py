@@ -89,7 +89,7 @@ class LedShard:
     lost: dict[str, None] = field(default_factory=dict)
     """Contexts of which the archive lost trimmed messages, in the order of the next checks."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """See `FileCopier`."""
+    """By context, the `ContextFiles.changes` that the archive has in this term."""
     missed_ms: int = 0
     """Time of the last check that found such messages missing (Unix milliseconds)."""
     last_erasure: int | None = None
@@ -206,15 +206,15 @@ class Copier:
         batch = await next_batch(replica, waiting, self._limits, led.again, led.forget)
         if not batch.positions:
             return TurnResult()
-        files = FileCopier(self._archive, self._bucket, replica, led.term, batch.files, led.files)
-        if not await files.add():
+        files = [one for one in batch.files if led.files.get(one.key) != one.changes]
+        if not await self._add_files(replica, led, files):
             return TurnResult(has_written=True, has_more=True)
         try:
             await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)
         except MessagesMissing as error:
             self._note_missing(replica, led, error, batch.contexts)
             return TurnResult(has_written=True, has_more=True)
-        await files.finish()
+        await self._keep_files(replica, led, files)
         # Only after the commit, because messages that are recorded as archived can be trimmed (H6).
         accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))
         self.counters.batches += 1
@@ -319,38 +319,19 @@ class Copier:
         self._policies = current
         return TurnResult(has_written=True)
 
-
-class FileCopier:
-    """Copies the files of one batch: call `add`, write the batch, call `finish`. Both raise
-    `ArchiveError`. `done` has, by context, the `changes` that the archive has in this term."""
-
-    def __init__(
-        self,
-        archive: Postgres,
-        bucket: Destination | None,
-        replica: Replica,
-        term: int,
-        files: Sequence[ContextFiles],
-        done: dict[tuple[str, int], int],
-    ) -> None:
-        self._archive, self._bucket, self._replica, self._term = archive, bucket, replica, term
-        self._changed = [one for one in files if done.get(one.key) != one.changes]
-        self._done = done
-
-    async def add(self) -> bool:
-        """Returns False if the batch must wait for another turn: more contents are left, or a
-        context has just lost a file. Raises `Unavailable` if the object storage is."""
+    async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
+        """Copy the files of a batch. Returns False if the batch must wait for another turn: more
+        contents are left, or a context has just lost a file. Raises `Unavailable` if the object
+        storage is."""
         left = TURN_BYTES
-        for key, _, sizes in self._changed:
-            for digest in await self._archive.add_files(
-                self._replica.shard, self._term, key, sizes
-            ):
+        for key, _, sizes in files:
+            for digest in await self._archive.add_files(replica.shard, led.term, key, sizes):
                 if left <= 0:
                     return False
-                if await self._copy(digest, sizes[digest]):
+                if await self._copy_file(replica, led, digest, sizes[digest]):
                     left -= sizes[digest]
                     continue
-                context = self._replica.context(key[0])
+                context = replica.context(key[0])
                 if context is None or digest not in context.files:
                     return False
                 logger.error(
@@ -360,19 +341,20 @@ class FileCopier:
                 )
         return True
 
-    async def finish(self) -> None:
-        if len(self._done) >= REMEMBERED_MAX:
-            self._done.clear()
-        for key, changes, sizes in self._changed:
-            await self._archive.keep_files(self._replica.shard, self._term, key, list(sizes))
-            self._done[key] = changes
+    async def _keep_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> None:
+        """Erase the files that the contexts of a written batch have lost."""
+        if len(led.files) >= REMEMBERED_MAX:
+            led.files.clear()
+        for key, changes, sizes in files:
+            await self._archive.keep_files(replica.shard, led.term, key, list(sizes))
+            led.files[key] = changes
 
-    async def _copy(self, digest: bytes, size: int) -> bool:
+    async def _copy_file(self, replica: Replica, led: LedShard, digest: bytes, size: int) -> bool:
         """Returns False if the content is gone or corrupt, which must not hold up its shard."""
         for start in range(0, size, PIECE_BYTES):
             span = Span(digest, size, start, min(size, start + PIECE_BYTES))
             try:
-                data = await read_content(self._replica, self._bucket, span)
+                data = await read_content(replica, self._bucket, span)
             except ApiError as error:
                 if not is_corrupt_file(error):
                     raise
@@ -380,5 +362,5 @@ class FileCopier:
             if data is None:
                 return False
             chunks = split_chunks(digest, start, data)
-            await self._archive.put_chunks(self._replica.shard, self._term, chunks)
+            await self._archive.put_chunks(replica.shard, led.term, chunks)
         return True
