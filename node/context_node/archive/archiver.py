@@ -8,7 +8,6 @@ writes; a problem of one shard delays only that shard.
 
 import asyncio
 import logging
-import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
@@ -26,6 +25,7 @@ from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.security.files import WatchedSecret
 from context_node.storage.errors import StorageError
+from context_node.telemetry.logs import log_unexpected
 
 logger = logging.getLogger("contextstore.archive")
 
@@ -409,12 +409,5 @@ def as_archive_error(error: BaseException) -> ArchiveError:
     never depends on the archive."""
     if isinstance(error, ArchiveError):
         return error
-    # Log the location and the type only: the message may quote a URI or a conversation.
-    where = "".join(traceback.format_tb(error.__traceback__))
-    logger.error(
-        "unexpected error in the archiver: %s\n%s",
-        type(error).__name__,
-        where,
-        extra={"event": "internal_error"},
-    )
+    log_unexpected(logger, "the archiver", error)
     return ArchiveError("unexpected", f"unexpected {type(error).__name__}; see the log")

@@ -9,7 +9,6 @@ as not healthy. A new key or a change of the policy ends the pause.
 
 import asyncio
 import logging
-import traceback
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
@@ -42,6 +41,7 @@ from context_node.contexts.api.results import Rewritten
 from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
 from context_node.health.services import HEALTHY, ServiceHealth
 from context_node.security.files import WatchedSecret
+from context_node.telemetry.logs import log_unexpected
 
 logger = logging.getLogger("contextstore.compactors")
 
@@ -227,7 +227,7 @@ class Compactors:
                 self.counters.running -= 1
                 self.counters.seconds += self._loop.time() - began_s
         except Exception as error:
-            _log_unexpected(error)
+            log_unexpected(logger, "a compaction", error)
         finally:
             del self._busy[key]
             self._runs.due.wake()
@@ -266,7 +266,7 @@ class Compactors:
                 self._note_failing(config, run, key, error)
             await self._fail(run, error)
         except Exception as error:
-            _log_unexpected(error)
+            log_unexpected(logger, "a compaction", error)
             await self._fail(run, RunError("unexpected", "Internal error; see the node's log."))
         else:
             self._forget(config)
@@ -351,17 +351,6 @@ class Compactors:
         works = self._loop.time() < self._works_until_s.get(run.policy, 0)
         blames_policy = error.blames_endpoint or (isinstance(error, Refused) and not works)
         await self._runs.fail(run, str(error), pause_ms, blames_policy=blames_policy)
-
-
-def _log_unexpected(error: Exception) -> None:
-    # Only the location and the type: the message may quote a conversation.
-    where = "".join(traceback.format_tb(error.__traceback__))
-    logger.error(
-        "unexpected error in a compaction: %s\n%s",
-        type(error).__name__,
-        where,
-        extra={"event": "internal_error"},
-    )
 
 
 # --- configurations that keep failing ------------------------------------------------------------

@@ -8,6 +8,7 @@ event is one line. docs/reference/events.md lists the names. Never log message c
 
 import logging
 import sys
+import traceback
 from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
@@ -19,6 +20,18 @@ _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 def extra_fields(record: logging.LogRecord) -> dict[str, Any]:
     """The `extra=` argument of the call that made this record."""
     return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+
+
+def log_unexpected(logger: logging.Logger, work: str, error: BaseException) -> None:
+    """Log a bug in some work, such as "the archiver", with its type and location only: its message
+    may quote a URI or a conversation."""
+    logger.error(
+        "unexpected error in %s: %s\n%s",
+        work,
+        type(error).__name__,
+        "".join(traceback.format_tb(error.__traceback__)),
+        extra={"event": "internal_error"},
+    )
 
 
 class JsonFormatter(logging.Formatter):
