@@ -387,12 +387,12 @@ class Scheduler:
             return None
         due.at_ms = until_ms
         run = await _read_run(key, meta, items, begun.number, choice, compactor, until_ms)
-        if (
-            current := replica.context(key[1])
-        ) is None or current.meta.incarnation != run.incarnation:
+        current = replica.context(key[1])
+        if current is None or current.meta.incarnation != run.incarnation:
             return None
         is_stale = current.was_rewritten_since(version, *run.covers)  # as by an erasure
-        if is_stale or not self._has_compactor(replica, key, compactor):
+        plan = replica.machine.live_plan(current, self._rules.window_items_max)
+        if is_stale or find_compactor(replica, current, plan) != compactor:
             await self.fail(run, "", 0)
             return None
         return run
@@ -456,14 +456,6 @@ class Scheduler:
         else:
             return context, plan, compactor
         return None
-
-    def _has_compactor(self, replica: Replica, key: Key, compactor: Compactor) -> bool:
-        """Whether this compactor may still get the messages of a context."""
-        context = replica.context(key[1])
-        if context is None:
-            return False
-        plan = replica.machine.live_plan(context, self._rules.window_items_max)
-        return find_compactor(replica, context, plan) == compactor
 
     def _time(self, replica: Replica) -> int:
         """The present time, but not before that of the shard's newest command: another leader's
