@@ -188,24 +188,20 @@ async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> l
     raise BackupFailed(f"The backups in {destination.url} keep changing; try again.")
 
 
-async def find_entry(destination: Destination, name: str | None) -> Entry:
-    """The newest finished backup with this name or id, or of all. Raises `BackupRefused` if there
-    is none, and `BackupFailed`."""
+async def find_backup(destination: Destination, name: str | None) -> Manifest:
+    """The newest finished backup with this name or id, or of all. `check_backup` reads its objects.
+
+    Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
+    backup is never chosen instead. Also raises `BackupFailed`."""
     entries = await list_entries(destination)
     named = [entry for entry in entries if name in (None, entry.name, entry.id)]
+    if not named:
+        what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
+        raise BackupRefused(f"{destination.url} has {what}.")
     finished = [entry for entry in named if entry.is_finished]
-    if finished:
-        return finished[-1]
-    if named:
+    if not finished:
         raise BackupRefused(f"Backup {named[-1].name} in {destination.url} is unfinished.")
-    what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
-    raise BackupRefused(f"{destination.url} has {what}.")
-
-
-async def find_backup(destination: Destination, name: str | None) -> Manifest:
-    """The manifest of `find_entry`. Also raises `BackupRefused` if that is damaged or of another
-    version; an older backup is never chosen instead. `check_backup` reads the objects."""
-    entry = await find_entry(destination, name)
+    entry = finished[-1]
     if entry.manifest is None:
         assert entry.problem is not None
         raise type(entry.problem)(f"Backup {entry.name} cannot be read: {entry.problem}")

@@ -108,8 +108,8 @@ class LayerWriter:
         """Write the collected batches. `is_whole`: the last one ends its context."""
         if not self._batches:
             return
-        cursors = _compress(_encode(self._cursors))
-        batches = await asyncio.to_thread(_compress, _encode(self._batches))
+        cursors = zstandard.compress(_encode(self._cursors))
+        batches = await asyncio.to_thread(zstandard.compress, _encode(self._batches))
         one = await self._uploads.put(cursors + batches)
         digest = sha256(cursors).hexdigest()
         self.layer.append(
@@ -142,18 +142,14 @@ async def read_rows(destination: Destination, one: RowsObject) -> Iterator[Backu
 
 def encode_policies(policies: Policies) -> bytes:
     """The content of the object with the policies."""
-    return _compress(_encode(policies))
-
-
-def decode_policies(data: bytes) -> Policies:
-    """The inverse of `encode_policies`."""
-    return msgspec.msgpack.decode(zstandard.decompress(data), type=Policies)
+    return zstandard.compress(_encode(policies))
 
 
 async def read_policies(destination: Destination, manifest: Manifest) -> Policies:
     """The named policies of a complete backup. Raises `BackupError`."""
     assert manifest.policies is not None
-    return decode_policies(await read_object(destination, manifest.policies))
+    data = await read_object(destination, manifest.policies)
+    return msgspec.msgpack.decode(zstandard.decompress(data), type=Policies)
 
 
 async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIterator[BackupBatch]:
@@ -286,10 +282,6 @@ async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Lay
         await writer.add(batch)
     await writer.flush()
     return [*kept[:start], writer.layer]
-
-
-def _compress(data: bytes) -> bytes:
-    return zstandard.compress(data, 3)
 
 
 async def _checked(destination: Destination, path: str, size: int | None, digest: str) -> bytes:

@@ -60,9 +60,8 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class StateCopy:
-    """An open copy of the state database `original`."""
+    """An open copy of a state database."""
 
-    original: Path
     store: StateStore
     is_whole: bool
     """False if it opened only without some of its commits."""
@@ -95,7 +94,7 @@ def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
     for suffixes in _ATTEMPTS:
         if _copy(original, copy, suffixes):
             with suppress(StorageCorrupt):
-                return StateCopy(original, StateStore(str(copy), shard), suffixes is _ATTEMPTS[0])
+                return StateCopy(StateStore(str(copy), shard), suffixes is _ATTEMPTS[0])
     return None
 
 
@@ -158,7 +157,7 @@ class Survivors:
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
-            if (copy := self._open(path, shard, number)) is not None
+            if (copy := open_state(path, shard, self._scratch / f"{shard}-{number}.db")) is not None
         ]
         chosen = None
         try:
@@ -210,9 +209,6 @@ class Survivors:
         if more := len(self._losses[LOSSES_MAX:]):
             return [*said, *self._losses[:LOSSES_MAX], f"{more:,} more contexts have losses."]
         return said + self._losses
-
-    def _open(self, path: Path, shard: int, number: int) -> StateCopy | None:
-        return open_state(path, shard, self._scratch / f"{shard}-{number}.db")
 
     def _choices(self, shard: int, copies: list[StateCopy]) -> Iterator[_Choice]:
         replicas = [one.replicas[shard] for one in self._directories if shard in one.replicas]
