@@ -25,12 +25,7 @@ from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefuse
 from context_node.backup.format import Manifest
 from context_node.backup.pruning import Retention, prune
 from context_node.cli.archive.commands import archive_options, no_erasures_option
-from context_node.cli.backup.creation import (
-    NodeSource,
-    back_up_cluster,
-    back_up_directories,
-    node_errors,
-)
+from context_node.cli.backup.creation import BackupRequest, NodeSource, node_errors
 from context_node.cli.backup.restorer import cancel_restore, has_backup, restore_backup
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import open_client
@@ -142,19 +137,13 @@ async def create_command(
         contextstore backup create s3://backups/chat --name before-upgrade
         contextstore backup create ./rescued --from-data-dir /var/lib/contextstore
     """
+    request = BackupRequest(destination_url, name, full, exists_ok, quiet)
     if directories:
-        manifest = await back_up_directories(
-            destination_url,
-            directories,
-            archive_postgres_file,
-            archive_schema,
-            name=name,
-            quiet=quiet,
+        manifest = await request.from_directories(
+            directories, archive_postgres_file, archive_schema
         )
     else:
-        manifest = await back_up_cluster(
-            destination_url, url, key, name=name, is_full=full, exists_ok=exists_ok, quiet=quiet
-        )
+        manifest = await request.from_cluster(url, key)
     sent = bytes_text(manifest.sent_bytes)
     state = "partial" if manifest.corrupt_files else "complete"
     sentence = f"Backup {manifest.name} is {state}: {_contents(manifest)}, of which {sent} are new."

@@ -6,6 +6,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -96,112 +97,100 @@ def node_errors() -> Iterator[None]:
         raise BackupRefused(reason(error)) from None
 
 
-async def back_up_cluster(
-    destination_url: str,
-    url: str,
-    key: str | None,
-    *,
-    name: str | None,
-    is_full: bool,
-    exists_ok: bool,
-    quiet: bool,
-) -> Manifest:
-    """Make a backup of the cluster at `url`. Raises `BackupError`."""
-    os.nice(NICENESS)
-    with node_errors():
-        async with open_client(url, key) as client:
-            source = NodeSource(client)
-            origin = await source.origin()
-            destination = open_destination(destination_url, os.environ, create=True)
+@dataclass(frozen=True, slots=True)
+class BackupRequest:
+    """What `backup create` is asked for, whatever the source."""
+
+    destination_url: str
+    name: str | None
+    is_full: bool
+    exists_ok: bool
+    quiet: bool
+
+    async def from_cluster(self, url: str, key: str | None) -> Manifest:
+        """Make a backup of the cluster at `url`. Raises `BackupError`."""
+        os.nice(NICENESS)
+        with node_errors():
+            async with open_client(url, key) as client:
+                source = NodeSource(client)
+                origin = await source.origin()
+                destination = open_destination(self.destination_url, os.environ, create=True)
+                try:
+                    manifest = await self._create(destination, source, origin, self.is_full)
+                except NameTaken as error:
+                    found = error.manifest
+                    if not self.exists_ok or found is None or found.cluster_id != origin.cluster_id:
+                        raise
+                    manifest = found
+                try:
+                    await source.note(manifest)
+                except BackupError as error:
+                    click.echo(f"The cluster has not recorded this backup. {error}", err=True)
+        return manifest
+
+    async def from_directories(
+        self, directories: Sequence[Path], archive_file: Path | None, archive_schema: str
+    ) -> Manifest:
+        """Back up what these directories have. Raises `BackupError`, and as `open_archive`."""
+        destination = open_destination(self.destination_url, os.environ, create=True)
+        async with AsyncExitStack() as stack:
             try:
-                manifest = await _create_backup(
-                    destination, source, origin, name=name, is_full=is_full, quiet=quiet
-                )
-            except NameTaken as error:
-                found = error.manifest
-                if not exists_ok or found is None or found.cluster_id != origin.cluster_id:
-                    raise
-                manifest = found
-            try:
-                await source.note(manifest)
-            except BackupError as error:
-                click.echo(f"The cluster has not recorded this backup. {error}", err=True)
-    return manifest
+                scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+                survivors = stack.enter_context(open_survivors(directories, scratch))
+                read = None
+                if archive_file is not None or os.environ.get(URI):
+                    opening = open_archive(archive_file, archive_schema, 1)
+                    archive = await stack.enter_async_context(opening)
+                    if survivors.cluster_id and archive.cluster_id != survivors.cluster_id:
+                        raise BackupRefused(
+                            "The archive belongs to another cluster; check --archive-schema."
+                        )
+                    read = partial(_archived, archive)
+                source = await _recover(survivors, read, self.quiet)
+            except (OSError, StorageError, apsw.Error) as error:
+                raise BackupFailed(
+                    f"The directories cannot be copied: {error}. The copies need as much space as"
+                    " the data, in the folder that TMPDIR names."
+                ) from error
+            except msgspec.DecodeError as error:
+                raise BackupRefused("The log is of a newer version; use that one.") from error
+            origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
+            manifest = await self._create(
+                destination, source, origin, is_full=True, warnings=survivors.warnings()
+            )
+        for warning in manifest.warnings:
+            click.echo(f"Warning: {warning}", err=True)
+        if not manifest.warnings:
+            click.echo("These directories have every write that was acknowledged.", err=True)
+        return manifest
 
+    async def _create(
+        self,
+        destination: Destination,
+        source: BackupInput,
+        origin: Origin,
+        is_full: bool,
+        warnings: Sequence[str] = (),
+    ) -> Manifest:
+        """Save the records of erasures, and run a `Creation`. Raises `BackupError`."""
+        with ProgressBar("backup", 100, unit="%", quiet=self.quiet) as bar:
 
-async def back_up_directories(
-    destination_url: str,
-    directories: Sequence[Path],
-    archive_file: Path | None,
-    archive_schema: str,
-    *,
-    name: str | None,
-    quiet: bool,
-) -> Manifest:
-    """Make a backup of what these directories have. Raises `BackupError`, and as `open_archive`."""
-    destination = open_destination(destination_url, os.environ, create=True)
-    async with AsyncExitStack() as stack:
-        try:
-            scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            survivors = stack.enter_context(open_survivors(directories, scratch))
-            read = None
-            if archive_file is not None or os.environ.get(URI):
-                opening = open_archive(archive_file, archive_schema, 1)
-                archive = await stack.enter_async_context(opening)
-                if survivors.cluster_id and archive.cluster_id != survivors.cluster_id:
-                    raise BackupRefused(
-                        "The archive belongs to another cluster; check --archive-schema."
-                    )
-                read = partial(_archived, archive)
-            source = await _recover(survivors, read, quiet)
-        except (OSError, StorageError, apsw.Error) as error:
-            raise BackupFailed(
-                f"The directories cannot be copied: {error}. The copies need as much space as"
-                " the data, in the folder that TMPDIR names."
-            ) from error
-        except msgspec.DecodeError as error:
-            raise BackupRefused("The log is of a newer version; use that one.") from error
-        origin = Origin(survivors.cluster_id, survivors.shards, time.time_ns() // 1_000_000)
-        warnings = survivors.warnings()
-        manifest = await _create_backup(
-            destination, source, origin, name=name, is_full=True, quiet=quiet, warnings=warnings
-        )
-    for warning in manifest.warnings:
-        click.echo(f"Warning: {warning}", err=True)
-    if not manifest.warnings:
-        click.echo("These directories have every write that was acknowledged.", err=True)
-    return manifest
+            def show(done: Progress) -> None:
+                sent = bytes_text(done.sent_bytes)
+                text = f"{done.contexts:,} contexts, {done.messages:,} messages, {sent} sent"
+                bar.reached(int(100 * done.share), text)
 
-
-async def _create_backup(
-    destination: Destination,
-    source: BackupInput,
-    origin: Origin,
-    *,
-    name: str | None,
-    is_full: bool,
-    quiet: bool,
-    warnings: Sequence[str] = (),
-) -> Manifest:
-    """Save the records of erasures, and run a `Creation`. Raises `BackupError`."""
-    with ProgressBar("backup", 100, unit="%", quiet=quiet) as bar:
-
-        def show(done: Progress) -> None:
-            sent = bytes_text(done.sent_bytes)
-            text = f"{done.contexts:,} contexts, {done.messages:,} messages, {sent} sent"
-            bar.reached(int(100 * done.share), text)
-
-        await save_erasures(destination, source, origin, bar.say)
-        return await Creation(
-            destination,
-            source,
-            origin,
-            name=name,
-            is_full=is_full,
-            warnings=warnings,
-            on_progress=show,
-            on_notice=bar.say,
-        ).run()
+            await save_erasures(destination, source, origin, bar.say)
+            return await Creation(
+                destination,
+                source,
+                origin,
+                name=self.name,
+                is_full=is_full,
+                warnings=warnings,
+                on_progress=show,
+                on_notice=bar.say,
+            ).run()
 
 
 async def _recover(survivors: Survivors, read: ReadArchive | None, quiet: bool) -> FileSource:
