@@ -138,7 +138,7 @@ def test_a_death_breaks_connections_and_a_new_store_is_not_reconnected() -> None
             await a.request(2, b"", 1.0)
         pair.processes[1] = Process(pair.loop, "b again")
         other = await pair.processes[1].spawn(pair.make(1))
-        other.identify(PeerIdentity("c", 2, "an empty disk", "b"))
+        other.identity = PeerIdentity("c", 2, "an empty disk", "b")
         await asyncio.sleep(1)
         assert not a.is_connected(2)
 

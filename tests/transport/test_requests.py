@@ -192,7 +192,7 @@ def test_a_request_can_go_to_an_address_without_a_node_number(run: Run) -> None:
             await one.transport.request_address(HOST, two.port, b"take me in", 30.0)
             == b"re: take me in"
         )
-        one.transport.identify(PeerIdentity(CLUSTER, 7, one.store, "node-7"))
+        one.transport.identity = PeerIdentity(CLUSTER, 7, one.store, "node-7")
         await one.dial(two)
         one.transport.send(2, b"hello")
         await until(lambda: two.senders == [one.transport.identity], "the new identity is used")

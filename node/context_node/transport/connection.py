@@ -190,7 +190,6 @@ class PeerConnection(asyncio.Protocol):
 
     def _write(self, data: bytes) -> None:
         if data:
-            self._counters.bytes_out += len(data)
             self._unsent_ticks = 0
             self._transport.write(data)
 

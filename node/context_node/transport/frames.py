@@ -107,7 +107,6 @@ class TransportCounters:
     items_out: int = 0
     bytes_in: int = 0
     """Bytes on the wire, including handshakes."""
-    bytes_out: int = 0
     dropped: int = 0
     """Items that found no connection or a full queue."""
     handshakes_refused: int = 0

@@ -24,25 +24,11 @@ from context_node.transport.connection import PeerConnection
 from context_node.transport.frames import (
     BUSY,
     Kind,
-    PeerBusy,
-    PeerLost,
-    PeerRefused,
     PeerUnavailable,
     TransportCounters,
     TransportLimits,
 )
 from context_node.transport.handshake import NONCE_BYTES, ROOT, Handshake, PeerIdentity
-
-__all__ = [
-    "PeerBusy",
-    "PeerIdentity",
-    "PeerLost",
-    "PeerRefused",
-    "PeerUnavailable",
-    "Transport",
-    "TransportCounters",
-    "TransportLimits",
-]
 
 logger = logging.getLogger("contextstore.transport")
 
@@ -140,10 +126,6 @@ class Transport:
         self._server: asyncio.Server | None = None
         self._is_closing = False
 
-    def identify(self, identity: PeerIdentity) -> None:
-        """Use a new identity from the next handshake on."""
-        self.identity = identity
-
     # --- connections --------------------------------------------------------------------------
 
     async def listen(self, host: str, port: int) -> int:
@@ -216,11 +198,7 @@ class Transport:
         message was dropped: the node is not connected, its queue is full, or the payload exceeds
         `frame_bytes_max`."""
         connection = self._connection(node)
-        if (
-            connection is not None
-            and len(payload) <= self.limits.frame_bytes_max
-            and connection.put(Kind.MESSAGE, payload, bulk)
-        ):
+        if connection is not None and connection.put(Kind.MESSAGE, payload, bulk):
             return True
         self.counters.dropped += 1
         return False
