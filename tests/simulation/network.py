@@ -165,9 +165,6 @@ class SimulatedTransport(Transport):
     def absence(self, node: int) -> Absence:
         return Absence("", False)
 
-    def has_secret_mismatch(self, node: int) -> bool:
-        return False
-
     def _dial_link(self, link: _Link) -> None:
         if link.is_over or self.is_closed or self.process.is_dead:
             return

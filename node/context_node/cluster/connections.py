@@ -167,10 +167,6 @@ class MemberConnections:
         """See `Transport.absence`."""
         return Absence() if self._transport is None else self._transport.absence(node)
 
-    def has_secret_mismatch(self, node: int) -> bool:
-        """See `Transport.has_secret_mismatch`."""
-        return self._transport is not None and self._transport.has_secret_mismatch(node)
-
     def _on_message(self, peer: PeerIdentity, payload: bytes) -> None:
         # A connection that is closing may still deliver messages.
         if self._transport is None:

@@ -52,6 +52,8 @@ class Absence(NamedTuple):
     why: str = ""
     is_silent: bool = False
     """Whether its machine responded, but the node did not: its process stands still."""
+    has_secret_mismatch: bool = False
+    """Whether it did not prove the cluster's secret."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,12 +69,8 @@ class _Link:
     """The newest established connection."""
     retired: PeerConnection | None = None
     """The connection before it, which may still receive responses."""
-    why: str = ""
+    absence: Absence = field(default_factory=Absence)
     """Why there was no connection the last time."""
-    is_silent: bool = False
-    """Whether the peer did not respond then, although its machine did."""
-    has_secret_mismatch: bool = False
-    """Whether the peer did not prove the secret then."""
     outdated: "asyncio.Future[None]" = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
@@ -168,12 +166,7 @@ class Transport:
     def absence(self, node: int) -> Absence:
         """Why the node was not connected the last time."""
         link = self._links.get(node)
-        return Absence() if link is None else Absence(link.why, link.is_silent)
-
-    def has_secret_mismatch(self, node: int) -> bool:
-        """Whether the node did not prove the cluster's secret the last time."""
-        link = self._links.get(node)
-        return link is not None and link.has_secret_mismatch
+        return Absence() if link is None else link.absence
 
     def _connection(self, node: int) -> PeerConnection | None:
         link = self._links.get(node)
@@ -240,15 +233,16 @@ class Transport:
             try:
                 connection = await self._dial(link.host, link.port, link.store)
             except PeerUnavailable as error:
-                if str(error) != link.why:
+                if str(error) != link.absence.why:
                     logger.warning(
                         "cannot connect to node %d: %s",
                         node,
                         error,
                         extra={"event": "peer_unreachable"},
                     )
-                link.why, link.is_silent = str(error), isinstance(error, _Silent)
-                link.has_secret_mismatch = isinstance(error, _SecretMismatch)
+                link.absence = Absence(
+                    str(error), isinstance(error, _Silent), isinstance(error, _SecretMismatch)
+                )
             else:
                 began = loop.time()
                 link.connection = connection
@@ -257,12 +251,12 @@ class Transport:
                     connection = await self._hold(link, connection)
                 finally:
                     link.connection.close("the connection is no longer needed")
-                    link.why, link.is_silent = connection.why, connection.is_silent
+                    link.absence = Absence(connection.why, connection.is_silent)
                     self._notify(node, False)
                 logger.warning(
                     "lost the connection to node %d: %s",
                     node,
-                    link.why,
+                    link.absence.why,
                     extra={"event": "peer_lost"},
                 )
                 # The pause keeps growing for a peer that accepts connections only to drop them.

@@ -96,7 +96,7 @@ class MembersWatch:
 
     def absence(self, node: NodeRecord) -> MemberAbsence:
         """Why a member does not respond, as far as this node knows."""
-        why, is_silent = self.connections.absence(node.number)
+        why, is_silent, has_secret_mismatch = self.connections.absence(node.number)
         if why.startswith("cannot"):
             why = f"{self.members.name} {why}"
         if self._has_lost_data(node):
@@ -109,7 +109,7 @@ class MembersWatch:
                 return MemberAbsence(NodeCondition.RESTARTING, received.reason or why)
             if NodeCondition.FAILED in received.conditions:
                 return MemberAbsence(NodeCondition.FAILED, received.reason)
-        if self.connections.has_secret_mismatch(node.number):
+        if has_secret_mismatch:
             return MemberAbsence(NodeCondition.SECRET_MISMATCH, why)
         # A connected member that does not respond has stopped working a moment ago.
         is_stalled = is_silent or self.connections.is_connected(node.number)
