@@ -75,10 +75,12 @@ def test_the_admin_api_of_a_node_without_connections_is_unavailable(tmp_path: Pa
         cluster = await TestCluster(tmp_path).start(1)
         admin = cluster_admin(cluster.nodes[0])
         await cluster.stop()
-        for ask in (admin.get_cluster(), admin.begin("1" * 32)):
-            with pytest.raises(Unavailable) as caught:
-                await ask
-            assert error_response(caught.value).status == 503
+        with pytest.raises(Unavailable) as caught:
+            await admin.get_cluster()
+        assert error_response(caught.value).status == 503
+        with pytest.raises(Unavailable) as caught:
+            admin.begin_cluster("1" * 32)
+        assert error_response(caught.value).status == 503
 
     run(check())
 

@@ -49,7 +49,7 @@ def test_nodes_wait_until_one_of_them_starts_the_cluster(tmp_path: Path) -> None
         for node in nodes:
             await until(lambda node=node: is_waiting(node))
         assert not any(start.done() for start in starts)
-        await cluster_admin(nodes[0]).begin(FIRST)
+        cluster_admin(nodes[0]).begin_cluster(FIRST)
         await asyncio.gather(*starts)
         views = [cluster_admin(node).describe_self() for node in nodes]
         assert {view.cluster_id for view in views} == {FIRST}
@@ -57,10 +57,10 @@ def test_nodes_wait_until_one_of_them_starts_the_cluster(tmp_path: Path) -> None
         assert {view.state for view in views} == {"member"}
         await append(nodes[2].service, "c", "kept")
         # The same request again changes nothing, and members refuse another id.
-        await cluster_admin(nodes[0]).begin(FIRST)
+        cluster_admin(nodes[0]).begin_cluster(FIRST)
         for node in nodes:
             with pytest.raises(Unprocessable, match=FIRST):
-                await cluster_admin(node).begin(SECOND)
+                cluster_admin(node).begin_cluster(SECOND)
         assert message_texts(await history(nodes[1].service, "c")) == ["kept"]
         for node in reversed(nodes):
             await node.stop()
@@ -74,8 +74,8 @@ def test_a_node_starts_only_the_cluster_of_its_settings(tmp_path: Path) -> None:
         start = asyncio.create_task(node.start())
         await until(lambda: is_waiting(node))
         with pytest.raises(Unprocessable, match=FIRST):
-            await cluster_admin(node).begin(SECOND)
-        await cluster_admin(node).begin(FIRST)
+            cluster_admin(node).begin_cluster(SECOND)
+        cluster_admin(node).begin_cluster(FIRST)
         await start
         await append(node.service, "c", "kept")
         with pytest.raises(StorageFailed, match=f"belongs to cluster {FIRST}"):
@@ -104,7 +104,7 @@ def test_a_member_without_replicas_never_starts_a_second_cluster(tmp_path: Path)
 
         async def has_no_effect() -> bool:
             try:
-                await cluster_admin(newcomer).begin(cluster_id)
+                cluster_admin(newcomer).begin_cluster(cluster_id)
             except Unavailable:
                 return False
             return (
@@ -115,7 +115,7 @@ def test_a_member_without_replicas_never_starts_a_second_cluster(tmp_path: Path)
 
         await until(has_no_effect)
         with pytest.raises(Unprocessable, match="already"):
-            await cluster_admin(newcomer).begin(SECOND)
+            cluster_admin(newcomer).begin_cluster(SECOND)
         start.cancel()
         await asyncio.gather(start, return_exceptions=True)
         await newcomer.kill()

@@ -56,12 +56,9 @@ class ClusterAdmin:
     describe_self: Callable[[], SelfView]
     """Returns this node and its state, also while it waits for a cluster."""
     begin_cluster: Callable[[str], None]
+    """Makes this node start a cluster, if it waits for one. Returns before the cluster exists.
+    Idempotent."""
     absence: Absence
-
-    async def begin(self, cluster_id: str) -> None:
-        """Make this node start a cluster, if it waits for one. Returns before the cluster exists.
-        Idempotent."""
-        self.begin_cluster(cluster_id)
 
     @property
     def leads(self) -> bool:

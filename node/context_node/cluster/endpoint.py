@@ -16,7 +16,7 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
 from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
-from context_node.replication.pending import outcome_unknown
+from context_node.replication.pending import NO_LEADER, outcome_unknown
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import NotShardLeader
@@ -144,9 +144,7 @@ class Endpoint:
                 # names, or the next leader that this node learns of.
                 named = error.leader if error.leader != leader else 0
             if loop.time() >= until:
-                raise Unavailable(
-                    "This shard has no leader now; try again shortly.", retry_after_s=1
-                )
+                raise Unavailable(NO_LEADER, retry_after_s=1)
             await asyncio.sleep(0.005 if named else 0.05)
 
     def reaches(self, node: int) -> bool:

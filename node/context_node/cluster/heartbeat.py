@@ -69,10 +69,6 @@ class RaftMessages:
         if not is_sent:
             self._lost(node)
 
-    def send_quiesce_notices(self, node: int, notices: Iterable[QuiesceNotice]) -> None:
-        """Announce to a node the groups that stop ticking."""
-        self._connections.send(node, QUIESCE, _encode(tuple(notices)))
-
     def tick(self) -> None:
         """Count one tick, and wake the groups led by nodes that have become silent."""
         for node in self._watch.tick():
@@ -138,7 +134,7 @@ class Heartbeat:
             if engine is None or engine.is_failed:
                 continue
             for node, notices in engine.tick().items():
-                self.raft_messages.send_quiesce_notices(node, notices)
+                self.connections.send(node, QUIESCE, _encode(notices))
             if ticks % options.heartbeat_ticks == 0:
                 for node in watchers(engine.replicas.values()):
                     if node != self.members.number:

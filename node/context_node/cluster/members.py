@@ -15,7 +15,6 @@ from hashlib import blake2b
 import msgspec
 
 from context_node.contexts.shard.cluster_state import ClusterState, NodeRecord
-from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.transport.handshake import PeerIdentity
@@ -93,10 +92,7 @@ class Members:
         known = next((node for node in self.all() if node.store == store), None)
         if known is None or (before := self.peer_address(known)) == peer:
             return False
-        if peer:
-            self._moved[known.number] = (peer, known.peer)
-        else:
-            self._moved.pop(known.number, None)
+        self._moved[known.number] = (peer, known.peer)
         if (now := self.peer_address(known)) == before:
             return False
         logger.info(
@@ -118,12 +114,9 @@ class Members:
 
     # --- the members --------------------------------------------------------------------------
 
-    def _system(self) -> Replica | None:
-        return self._store.shards.held(SYSTEM_SHARD)
-
     def system_state(self) -> ClusterState | None:
         """The state of the system group; None if this node holds no replica of it."""
-        system = self._system()
+        system = self._store.shards.held(SYSTEM_SHARD)
         return None if system is None else system.machine.cluster
 
     def holds_system(self) -> bool:
@@ -187,12 +180,9 @@ class Members:
     def _record(self, number: int) -> NodeRecord | None:
         """The record of a number, also of a removed member."""
         system = self.system_state()
-        known = system.nodes.get(number) if system is not None else None
-        return (
-            known
-            if known is not None
-            else next((node for node in self._reported if node.number == number), None)
-        )
+        if system is not None and number in system.nodes:
+            return system.nodes[number]
+        return next((node for node in self._reported if node.number == number), None)
 
     # --- feature level, and a copy on disk ----------------------------------------------------
 

@@ -259,10 +259,7 @@ class Membership:
         if any(node.store == member.store for node in members):
             return
         for node in members:
-            is_running = node.number == self.members.number or self.connections.is_connected(
-                node.number
-            )
-            if node.name == member.name and is_running:
+            if node.name == member.name and self.endpoint.reaches(node.number):
                 raise Unavailable(
                     f"The node at {node.peer} is called {node.name} too. Give this node another"
                     " --node-name, or stop the other one.",

@@ -49,11 +49,6 @@ class ReceivedReport:
     reason: str = ""
     """Why the node does not serve, in its own words."""
 
-    @property
-    def conditions(self) -> tuple[str, ...]:
-        """See `NodeCondition`."""
-        return self.report.conditions
-
 
 class Reports:
     """Sends the reports of this node, and keeps the newest one of each other node."""
@@ -143,7 +138,7 @@ class Reports:
 
     def nodes_with(self, condition: NodeCondition) -> list[int]:
         """The numbers of the other nodes that reported a condition."""
-        return [node for node, one in self.received.items() if condition in one.conditions]
+        return [node for node, one in self.received.items() if condition in one.report.conditions]
 
     def disk_rooms(self) -> dict[int, int]:
         """By number, the room of the other nodes that reported little on their disks."""
@@ -175,7 +170,7 @@ class Reports:
         if (
             before is None
             or before.report.has_slow_disk != report.has_slow_disk
-            or before.conditions != report.conditions
+            or before.report.conditions != report.conditions
             or NodeCondition.DATA_CORRUPT in report.conditions
         ):
             self.changed.set()

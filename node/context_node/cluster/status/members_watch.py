@@ -86,7 +86,7 @@ class MembersWatch:
                 known: tuple[str, ...] = self.own()
             elif self.connections.is_connected(node.number):
                 received = self.reports.received.get(node.number)
-                known = () if received is None else received.conditions
+                known = () if received is None else received.report.conditions
             elif self.reports.ways_to(node.number):
                 known = ()  # the nodes that reach it report its conditions
             else:
@@ -105,9 +105,9 @@ class MembersWatch:
             )
         if (received := self.reports.received.get(node.number)) is not None:
             is_recent = self._loop.time() - received.at_s < RESTART_S_MAX
-            if NodeCondition.RESTARTING in received.conditions and is_recent:
+            if NodeCondition.RESTARTING in received.report.conditions and is_recent:
                 return MemberAbsence(NodeCondition.RESTARTING, received.reason or why)
-            if NodeCondition.FAILED in received.conditions:
+            if NodeCondition.FAILED in received.report.conditions:
                 return MemberAbsence(NodeCondition.FAILED, received.reason)
         if has_secret_mismatch:
             return MemberAbsence(NodeCondition.SECRET_MISMATCH, why)

@@ -79,7 +79,7 @@ async def begin_cluster(call: Call, body: BeginBody) -> None:
 
     For a node that was started with --join and waits for a cluster. Send this to one node only; the
     others join it. Repeating it with the same id does nothing."""
-    await _admin(call).begin(body.cluster_id)
+    _admin(call).begin_cluster(body.cluster_id)
 
 
 @routes.add("PATCH", "/v1/cluster", ADMIN)
