@@ -219,11 +219,12 @@ def connect(path: str, disk: DiskAccess, statements: int = 4) -> apsw.Connection
 
 def open_second_connection(path: str, disk: DiskAccess) -> apsw.Connection:
     """Open another connection, for a worker thread, to a database that this process has open
-    without `exclusive`. Raises `apsw.Error`."""
+    without `exclusive`. It overwrites freed bytes. Raises `apsw.Error`."""
     connection = connect(path, disk, statements=16)
     connection.set_busy_timeout(0)
     connection.wal_autocheckpoint(0)
     connection.pragma("temp_store", "MEMORY")
+    connection.pragma("secure_delete", True)
     # Until its first read, a connection does not know that the database has a WAL, and its
     # checkpoint would do nothing.
     try:

@@ -328,7 +328,6 @@ class StateStore:
         Returns whether everything up to the applied index is fsynced, so that the log may be
         truncated up to there. Otherwise try again later.
         """
-        self._check_usable()
         written = self._pages
         with self._worker_connection("checkpoint") as connection:
             complete = self._mark.checkpoint(connection)
@@ -343,9 +342,7 @@ class StateStore:
     def sweep_files(self, bytes_max: int) -> int:
         """Delete about `bytes_max` of chunks that nothing needs. The owner must not flush during
         the call. Returns the number of bytes that it has added to the WAL."""
-        self._check_usable()
         with self._worker_connection("sweep") as connection:
-            connection.pragma("secure_delete", True)
             before = pages_written(connection)
             with self._transaction(connection):
                 rows_max = -(-bytes_max // CHUNK_BYTES)
@@ -356,9 +353,7 @@ class StateStore:
     def fill_index(self, bytes_max: int) -> None:
         """Index about `bytes_max` of the messages that were stored while the index was off. The
         owner must not flush during the call."""
-        self._check_usable()
         with self._worker_connection("index") as connection:
-            connection.pragma("secure_delete", True)
             with self._transaction(connection):
                 is_complete = search_index.add_missing(connection, bytes_max)
             self.is_index_due = not is_complete
@@ -369,13 +364,11 @@ class StateStore:
 
         Returns False if a reader was in the way, or many chunks of files are left. Try again then.
         """
-        self._check_usable()
         for _ in range(_VACUUM_FILE_STEPS):
             if self.has_files_to_sweep and self.sweep_files(step_bytes) and not self.checkpoint():
                 return False
         written = self._pages
         with self._worker_connection("vacuum") as connection:
-            connection.pragma("secure_delete", True)
             has_rows = True
             while has_rows:
                 try:
@@ -392,17 +385,13 @@ class StateStore:
     def shrink(self, bytes_max: int) -> None:
         """Move the last pages into about `bytes_max` of free ones. The file becomes as much smaller
         at the next checkpoint."""
-        self._check_usable()
-        with self._worker_connection("shrink") as connection:
-            connection.pragma("secure_delete", True)
-            with self._transaction(connection):
-                pages = -(-bytes_max // PAGE_BYTES)
-                connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
+        with self._worker_connection("shrink") as connection, self._transaction(connection):
+            pages = -(-bytes_max // PAGE_BYTES)
+            connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
 
     def scrub(self, first: int, count: int) -> int | None:
         """Check pages [first, first + count) of the file, counted from 0. Returns the number of all
         its pages; None if it needs a complete checkpoint first. Raises `StorageError`."""
-        self._check_usable()
         with self._worker_connection("scrub", poisons=False) as connection:
             return (
                 None if self._mark.needs_wal else check_pages(connection, self.path, first, count)
@@ -414,7 +403,6 @@ class StateStore:
 
         Flushes may continue. An existing file is replaced only by a complete copy.
         """
-        self._check_usable()
         partial, disk = path + ".partial", self._options.disk
         with self._worker_connection("backup", poisons=False) as connection:
             for leftover in (partial, partial + "-journal", partial + "-wal"):
@@ -440,14 +428,12 @@ class StateStore:
 
     def read(self, job: Callable[[apsw.Connection], bytes]) -> bytes:
         """Run a job that only reads. Flushes may continue. Raises `StorageError`."""
-        self._check_usable()
         with self._worker_connection("read", poisons=False) as connection:
             return job(connection)
 
     @contextmanager
     def reader(self) -> Iterator["StateStore"]:
         """The store on a connection of its own, to read contexts with their rows."""
-        self._check_usable()
         with self._worker_connection("read", poisons=False) as connection:
             reader = shallow_copy(self)
             reader._database, reader._execute = connection, connection.execute
@@ -456,7 +442,6 @@ class StateStore:
 
     def digest(self) -> StateDigest:
         """Hash all logical rows. Equal on replicas that applied the same log."""
-        self._check_usable()
         with self._worker_connection("digest", poisons=False) as connection:
             apsw.sqlite_extra.load(connection, "shathree")
             connection.execute("BEGIN")
@@ -566,6 +551,7 @@ class StateStore:
     def _worker_connection(self, operation: str, poisons: bool = True) -> Iterator[apsw.Connection]:
         """The connection for a worker's job. The worker must not use the owner's: apsw refuses
         concurrent use, to either thread."""
+        self._check_usable()
         connection: apsw.Connection | None = None
         try:
             self._mark.check_file()
