@@ -69,7 +69,8 @@ class LogFile:
         self._options = options
         self._poison: StorageError | None = None
         self._busy = False
-        self._open = False
+        self.has_open_transaction = False
+        """Whether there are changes that are not committed."""
         self._is_closed = False
         try:
             self.unlock = options.disk.lock(path)
@@ -118,11 +119,6 @@ class LogFile:
         except apsw.Error as error:
             raise self.fail("write", error) from error
 
-    @property
-    def has_open_transaction(self) -> bool:
-        """Whether there are changes that are not committed."""
-        return self._open
-
     def seal(self) -> int:
         """Commit the open transaction without waiting for the disk. Returns the file to sync; the
         caller reports the outcome to `synced` and does not use the file until then. Raises
@@ -134,7 +130,7 @@ class LogFile:
             self.execute("COMMIT")
         except apsw.Error as error:
             raise self.fail("commit", error) from error
-        self._open = False
+        self.has_open_transaction = False
         self._busy = True
         return self._wal
 
@@ -188,7 +184,7 @@ class LogFile:
         def work() -> None:
             while delete_more():
                 self.execute("COMMIT")
-                self._open = False
+                self.has_open_transaction = False
             self.execute("VACUUM")
             self._checkpoint_wal(truncate=True)
 
@@ -223,7 +219,7 @@ class LogFile:
                 abandon(self.database)
                 return
             self._poison = StorageFailed(self.path, "use", "the store is closed")
-            if self._open:
+            if self.has_open_transaction:
                 self.execute("ROLLBACK")
             self.mark.count(self.database)
             self.mark.checkpoint(self.database)
@@ -237,13 +233,13 @@ class LogFile:
     # --- helpers ------------------------------------------------------------------------------
 
     def _begin(self) -> None:
-        if not self._open:
+        if not self.has_open_transaction:
             self.execute("BEGIN IMMEDIATE")
-            self._open = True
+            self.has_open_transaction = True
 
     def _run_exclusively(self, operation: str, work: Callable[[], None]) -> None:
         self.check_usable()
-        if self._open:
+        if self.has_open_transaction:
             raise StoreInUse(
                 f"{operation} on {self.path} before the open transaction was committed"
             )

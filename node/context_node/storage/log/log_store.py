@@ -33,7 +33,6 @@ from context_node.storage.errors import StorageCorrupt, StorageError, storage_er
 from context_node.storage.log.log_file import LOG_OPTIONS, LogOptions
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import (
-    RECORDS_MAX,
     BatchCounts,
     BatchDamaged,
     LogIdentity,
@@ -261,11 +260,6 @@ class LogStore:
     # --- maintenance --------------------------------------------------------------------------
 
     @property
-    def wal_bytes(self) -> int:
-        """Bytes written to the WAL since the last complete checkpoint."""
-        return self._file.wal_bytes
-
-    @property
     def wants_checkpoint(self) -> bool:
         """Whether the WAL has reached the size at which a checkpoint is due."""
         return self._file.wal_bytes >= self._options.wal_bytes_max
@@ -316,8 +310,6 @@ class LogStore:
             raise self._file.fail(f"read batch {batch}", error) from error
 
     def _checked(self, records: Sequence[ShardRecord]) -> list[RecordBounds]:
-        if not 0 < len(records) <= RECORDS_MAX:
-            raise ValueError(f"a batch holds 1 to {RECORDS_MAX} records, not {len(records)}")
         ends: dict[int, int] = {}
         checked = []
         for shard, record in records:

@@ -46,13 +46,10 @@ class LogNotes:
         )
 
     def _read(self, database: apsw.Connection, path: str, identity_if_new: LogIdentity) -> None:
-        self.boot, self.identity, self.was_clean = _first_commit(database, path, identity_if_new)
-        notes = dict(
-            database.execute(
-                "SELECT key, value FROM meta WHERE key "
-                " IN ('shards', 'nodes', 'level', 'removed', 'starts')"
-            )
-        )
+        notes = _first_commit(database, path, identity_if_new)
+        self.boot: int = notes["boot"]
+        self.identity = LogIdentity(notes["store_uuid"], notes["cluster_id"], notes["created_ms"])
+        self.was_clean = "scrubbed" in notes
         self.shards: int | None = notes.get("shards")
         self.nodes: bytes = notes.get("nodes") or b""
         self.level: int = notes.get("level") or 1
@@ -153,13 +150,12 @@ def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> N
 
 def _first_commit(
     database: apsw.Connection, path: str, identity_if_new: LogIdentity
-) -> tuple[int, LogIdentity, bool]:
+) -> dict[str, Any]:
     """Create missing tables and count this start. Once synced, this commit makes recovered data
     durable (P9).
 
-    Returns the number of this start, from 1; the identity of the log; and whether it is new or was
-    closed with no bytes of purged contexts in any file. Raises `StorageFailed` for an unknown
-    format.
+    Returns the rows of `meta`, with `scrubbed` as the last run left it. Raises `StorageFailed` for
+    an unknown format.
     """
     database.execute("BEGIN IMMEDIATE")
     if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
@@ -184,5 +180,4 @@ def _first_commit(
     # How this run will end is not known yet.
     database.execute("DELETE FROM meta WHERE key='scrubbed'")
     database.execute("COMMIT")
-    identity = LogIdentity(meta["store_uuid"], meta["cluster_id"], meta["created_ms"])
-    return meta["boot"], identity, "scrubbed" in meta
+    return meta
