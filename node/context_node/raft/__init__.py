@@ -246,11 +246,7 @@ class ConfState:
         """The canonical bytes, as `Group` takes and returns them. Raises `ValueError` if an
         invariant is broken."""
         return encode_conf_state(
-            list(self.voters),
-            list(self.learners),
-            list(self.voters_outgoing),
-            list(self.learners_next),
-            self.auto_leave,
+            self.voters, self.learners, self.voters_outgoing, self.learners_next, self.auto_leave
         )
 
     @classmethod

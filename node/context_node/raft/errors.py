@@ -59,7 +59,3 @@ class ReplicaPanicked(_ReplicaError):
 class CorruptRecord(RaftError):
     """Stored bytes are damaged. They are never repaired silently, and the replica must not start
     from them."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason

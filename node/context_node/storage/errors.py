@@ -15,10 +15,9 @@ _UNREADABLE = (apsw.SQLITE_IOERR_DATA, apsw.SQLITE_IOERR_SHORT_READ, apsw.SQLITE
 
 
 class StorageError(Exception):
-    """`operation` failed on the file `path`. `cause` is the original error or a description."""
+    """An operation failed on the file `path`. `cause` is the original error or a description."""
 
     path: str
-    operation: str
     cause: BaseException | str
 
 
@@ -28,7 +27,6 @@ class _OperationFailed(StorageError):
     def __init__(self, path: str, operation: str, cause: BaseException | str) -> None:
         super().__init__(f"{operation} failed on {path}: {cause}")
         self.path = path
-        self.operation = operation
         self.cause = cause
 
 
@@ -49,7 +47,6 @@ class StorageCorrupt(Unavailable, StorageError):
         super().__init__(CORRUPT, why="data_corrupt", retry_after_s=1)
         self.args = (f"{path} is corrupt ({operation}): {cause}",)
         self.path = path
-        self.operation = operation
         self.cause = cause
 
 
