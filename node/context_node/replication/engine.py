@@ -15,6 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from context_node.contexts.api.errors import Unavailable
@@ -23,7 +24,7 @@ from context_node.replication.leadership_log import Leaderships
 from context_node.replication.quiescence import QuiesceNotice, agrees, led_by, quiesce_notice
 from context_node.replication.replica import Replica
 from context_node.replication.shards import host_node
-from context_node.storage.disk import DiskWatch, Worker
+from context_node.storage.disk import DiskWatch, Worker, settle
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.records import ShardRecord
@@ -544,16 +545,7 @@ class LogWriter:
         if self.failure is not None:
             return
         finished: asyncio.Future[None] = self._loop.create_future()
-
-        def done(error: BaseException | None) -> None:
-            if finished.done():
-                return
-            if error is None:
-                finished.set_result(None)
-            else:
-                finished.set_exception(error)
-
-        self._jobs.append((lambda: job(self._log), done))
+        self._jobs.append((lambda: job(self._log), partial(settle, finished, None)))
         self.commit()
         await finished
 

@@ -10,6 +10,7 @@ import logging
 import os
 import re
 from collections.abc import Collection
+from contextlib import closing
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -61,6 +62,7 @@ class DataDirectory:
         self.disk = disk
         self.corruptions = 0
         """Number of corrupt databases that were found since the start."""
+        self._state_dir = os.path.join(path, "state")
         self._corrupt_log_path = self.log_path + ".corrupt"
         self._log_options = replace(log, disk=disk)
         # One database for each shard and one for the system group.
@@ -68,10 +70,6 @@ class DataDirectory:
         self.state_options = replace(
             state, cache_bytes=cache_bytes, disk=disk, on_corruption=self.note_corruption
         )
-
-    @property
-    def _state_dir(self) -> str:
-        return os.path.join(self.path, "state")
 
     def state_path(self, shard: int, generation: str) -> str:
         """The path of one generation of a shard's state database."""
@@ -99,13 +97,10 @@ class DataDirectory:
         self, shard: int, path: str, conf_state: bytes, index: int = FIRST_INDEX
     ) -> None:
         """Create an empty state database. It is durable when this returns."""
-        store = StateStore(path, shard, self.state_options)
-        try:
+        with closing(StateStore(path, shard, self.state_options)) as store:
             store.flush(StateChanges(to_applied(Machine(), index, index, conf_state)))
             if not store.checkpoint():
                 raise StorageFailed(path, "create", "the first checkpoint was not complete")
-        finally:
-            store.close()
 
     def open_state(self, shard: int, found: RecoveredShard) -> StateStore:
         """Open the state database that the log names. Raises `StorageCorrupt` if the file is
@@ -194,12 +189,10 @@ class DataDirectory:
         finally:
             unlock()
         log = LogStore(self.log_path, member.identity, RAFT_RECORDS, self._log_options)
-        try:
+        with closing(log):
             log.notes.note_shards(member.shards)
             log.notes.note_nodes(member.nodes)
             log.commit()
-        finally:
-            log.close()
 
     def state_files(self) -> list[StateFile]:
         """Every state database."""

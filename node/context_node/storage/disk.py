@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -322,16 +323,7 @@ class Worker:
     async def run(self, job: Callable[[], Any]) -> Any:
         """Run `job` in the thread and return its result, or raise its error."""
         done: asyncio.Future[Any] = self._loop.create_future()
-
-        def settle(result: Any, error: BaseException | None) -> None:
-            if done.cancelled():
-                return
-            if error is None:
-                done.set_result(result)
-            else:
-                done.set_exception(error)
-
-        self.submit(job, settle)
+        self.submit(job, partial(settle, done))
         return await done
 
     def close(self) -> None:
@@ -360,6 +352,16 @@ class Worker:
             except RuntimeError:
                 # The loop is closed, so the outcome has no recipient.
                 return
+
+
+def settle(future: "asyncio.Future[Any]", result: Any, error: BaseException | None) -> None:
+    """Give a future the outcome of a job, unless its waiter was cancelled."""
+    if future.done():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
 
 
 class DiskSpace:
