@@ -120,12 +120,11 @@ class _View:
 
     # --- the placement to reach ---------------------------------------------------------------
 
+    def _is_system(self, shard: ShardInfo) -> bool:
+        return shard.shard == self._cluster.system_shard
+
     def _factor(self, shard: ShardInfo) -> int:
-        return (
-            self._system_factor
-            if shard.shard == self._cluster.system_shard
-            else self._cluster.replication_factor
-        )
+        return self._system_factor if self._is_system(shard) else self._cluster.replication_factor
 
     def _wanted(self, shard: ShardInfo) -> int:
         return largest_odd(min(self._factor(shard), len(self._usable)))
@@ -159,10 +158,9 @@ class _View:
             (v.node for v in _voters(shard) if self._nodes[v.node].draining),
             key=lambda n: (not self._nodes[n].alive, n),
         )
-        is_system = shard.shard == self._cluster.system_shard
         needed = (
             largest_odd(min(self._factor(shard), len(_voters(shard))))
-            if leaving and not is_system
+            if leaving and not self._is_system(shard)
             else 0
         )
         for number in leaving[: max(0, needed - len(costs) - len(fixed))]:
@@ -195,7 +193,7 @@ class _View:
     def _missing_learners(self, shard: ShardInfo) -> list[int]:
         """Nodes that should have a learner and have none. Only the system shard has permanent
         learners."""
-        if shard.shard != self._cluster.system_shard:
+        if not self._is_system(shard):
             return []
         held = (*self._targets[shard.shard], *_node_numbers(_learners(shard)))
         return [node for node in self._takers if node not in held]
@@ -220,7 +218,7 @@ class _View:
         most voters on draining nodes, then the system shard."""
         short = max(0, self._wanted(shard) - len(self._live(_voters(shard))))
         draining = sum(self._nodes[voter.node].draining for voter in self._leavers(shard))
-        return (-short, -draining, shard.shard != self._cluster.system_shard, shard.shard)
+        return (-short, -draining, not self._is_system(shard), shard.shard)
 
     # --- the current state --------------------------------------------------------------------
 
@@ -234,15 +232,14 @@ class _View:
         """Whether a learner will not catch up, as its node is dead. A learner of the system shard
         is permanent and waits for its node, unless the node is draining."""
         node = self._nodes[learner.node]
-        return not node.alive and (node.draining or shard.shard != self._cluster.system_shard)
+        return not node.alive and (node.draining or not self._is_system(shard))
 
     def is_moving(self, shard: ShardInfo) -> bool:
         """Whether replicas of the shard are moving. In an ordinary shard every learner belongs to a
         move. In the system shard learners are permanent, so only one that is catching up does."""
-        is_system = shard.shard == self._cluster.system_shard
         return shard.is_joint or (
             any(not r.is_caught_up for r in self._live(_learners(shard)))
-            if is_system
+            if self._is_system(shard)
             else bool(_learners(shard))
         )
 
@@ -310,7 +307,7 @@ class _View:
             return None
         for learner in learners:
             if learner.node not in target and (
-                shard.shard != self._cluster.system_shard or self._nodes[learner.node].draining
+                not self._is_system(shard) or self._nodes[learner.node].draining
             ):
                 return Remove(shard.shard, learner.replica_id)
         if step := self._change_voters(
@@ -423,7 +420,7 @@ class _View:
     # --- leaders ------------------------------------------------------------------------------
 
     def count_transfer(self, shard: ShardInfo, step: TransferLeader) -> None:
-        if shard.leader is not None and shard.shard != self._cluster.system_shard:
+        if shard.leader is not None and not self._is_system(shard):
             self._led[shard.leader] -= 1
             self._led[step.to_node] += 1
 
