@@ -149,25 +149,19 @@ class AdminClient:
 
     async def add_learner(self, shard: int, node: int) -> None:
         """See `POST /v1/cluster/shards/{shard}/learners`."""
-        await self._request(
-            "POST", f"/cluster/shards/{shard}/learners", {"node": node, **self._epoch}
-        )
+        await self._step("POST", f"/cluster/shards/{shard}/learners", {"node": node})
 
     async def change_members(
         self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...]
     ) -> None:
         """See `POST /v1/cluster/shards/{shard}/members`."""
-        await self._request(
-            "POST",
-            f"/cluster/shards/{shard}/members",
-            {"promote": list(promote), "remove": list(remove), **self._epoch},
+        await self._step(
+            "POST", f"/cluster/shards/{shard}/members", {"promote": promote, "remove": remove}
         )
 
     async def transfer_leader(self, shard: int, node: int) -> None:
         """See `POST /v1/cluster/shards/{shard}/leader`."""
-        await self._request(
-            "POST", f"/cluster/shards/{shard}/leader", {"node": node, **self._epoch}
-        )
+        await self._step("POST", f"/cluster/shards/{shard}/leader", {"node": node})
 
     async def mark_node(
         self,
@@ -181,13 +175,11 @@ class AdminClient:
         nothing."""
         marks = {"cordoned": cordoned, "draining": draining, "removed": removed}
         changes = {name: value for name, value in marks.items() if value is not None}
-        await self._request(
-            "PATCH", f"/cluster/nodes/{quote(node, safe='')}", {**changes, **self._epoch}
-        )
+        await self._step("PATCH", f"/cluster/nodes/{quote(node, safe='')}", changes)
 
     async def set_replication(self, factor: int) -> None:
         """See `PATCH /v1/cluster`."""
-        await self._request("PATCH", "/cluster", {"replication_factor": factor, **self._epoch})
+        await self._step("PATCH", "/cluster", {"replication_factor": factor})
 
     def set_epoch(self, epoch: int) -> None:
         """Use this epoch for all further steps."""
@@ -195,7 +187,7 @@ class AdminClient:
 
     async def raise_level(self, level: int) -> None:
         """See `PATCH /v1/cluster`."""
-        await self._request("PATCH", "/cluster", {"feature_level": level, **self._epoch})
+        await self._step("PATCH", "/cluster", {"feature_level": level})
 
     async def compare(self, shard: int) -> ShardComparison:
         """See `POST /v1/cluster/shards/{shard}/compare`."""
@@ -207,6 +199,9 @@ class AdminClient:
         """See `POST /v1/cluster/shards/{shard}/clock`. Returns its `contexts`."""
         found = await self._request("POST", f"/cluster/shards/{shard}/clock", {"now_ms": now_ms})
         return self._parse(dict[str, int], found).get("contexts", 0)
+
+    async def _step(self, method: str, path: str, body: dict[str, Any]) -> None:
+        await self._request(method, path, body | self._epoch)
 
     def _parse(self, kind: type[T], value: Any) -> T:
         try:
