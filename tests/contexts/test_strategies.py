@@ -202,6 +202,13 @@ class TestClearToolResults:
         assert shard.window()["messages"][2]["token_count"] == 4 + PLACEHOLDER_TOKENS
         assert len(shard.seqs()) == 13
 
+    def test_with_fewer_results_than_keep_last_none_is_cleared(self, shard: StoredShard) -> None:
+        config = b'{"keep_last":7}'
+        messages = self.messages()
+        fill(shard, *messages, token_budget=10_000, strategy="clear_tool_results", config=config)
+        shard.put(token_budget=1_500, target_ratio=0.6)
+        assert self.cleared(shard) == []
+
     def test_excluded_tools_errors_and_pinned_units_stay(self, shard: StoredShard) -> None:
         messages = self.messages()
         messages[4] = Message("tool", (("failed", "b", 200),))

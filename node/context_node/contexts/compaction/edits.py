@@ -58,7 +58,7 @@ class ClearToolResults:
         """The items with old results cleared, or None if that would gain nothing or less than
         `clear_at_least`."""
         pairs = list(_pairs(items, analysis))
-        older = pairs[: len(pairs) - self.keep_last] if self.keep_last else pairs
+        older = pairs[: max(0, len(pairs) - self.keep_last)]
         cleared: dict[int, list[int]] = defaultdict(list)
         gain = 0
         for call, result in older:
@@ -148,9 +148,7 @@ class SkipParts:
         body = [
             position for position in range(len(items)) if not analysis.unit_of[position].in_prefix
         ]
-        newest = body[len(body) - self.keep_last :] if self.keep_last else []
-        if self.keep_last >= len(body):
-            newest = body
+        newest = body[max(0, len(body) - self.keep_last) :]
         return {id(analysis.unit_of[position]) for position in newest}
 
     def _skip_unit(
