@@ -109,7 +109,7 @@ class Backups(Operations):
         return Restored(cluster_id_in(progress.backup), progress.incarnation_base)
 
     def has_shard(self, shard: int) -> bool:
-        return shard < self.shards.count or shard == SYSTEM_SHARD
+        return 0 <= shard < self.shards.count or shard == SYSTEM_SHARD
 
     @read(On.SHARD_REPLICA)
     async def backup_page(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
