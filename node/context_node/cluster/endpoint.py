@@ -121,7 +121,7 @@ class Endpoint:
         self, shard: int, call: RemoteCall[*Arguments, Result], *arguments: *Arguments
     ) -> Result:
         """Call the node that leads a shard, which may be this one. Waits up to
-        `ClusterOptions.leader_wait_s` for an election. Raises as `call`, and `Unavailable` without
+        `leader_wait_s` for an election. Raises as `call`, and `Unavailable` without
         a leader."""
         held = self._shards.held(shard)
         if (

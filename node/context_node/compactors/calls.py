@@ -124,7 +124,8 @@ async def start_child(
 ) -> Process:
     """Run a module with its arguments in a new Python, with pipes and further variables. The child
     gets no settings of the node: they may have secrets. Its errors may quote a message, so they
-    appear only with `shows_errors`. Raises `OSError`."""
+    appear only with `shows_errors`. That is for an author's check, whose module may be in the
+    working directory. Raises `OSError`."""
     inherited = {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key}
     # Without -P, any file in the working directory could take the place of a module.
     return await asyncio.create_subprocess_exec(

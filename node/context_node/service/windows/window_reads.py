@@ -39,7 +39,7 @@ from context_node.contexts.compaction.explanations import Explanation
 from context_node.contexts.compaction.fitting import Fitting, fit
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_node.contexts.render import window_metadata
-from context_node.contexts.shard.commands import Defaults, Rules
+from context_node.contexts.shard.commands import Defaults
 from context_node.contexts.shard.context import (
     LONG_ITEMS,
     Config,
@@ -321,7 +321,6 @@ class WindowReads(Operations):
     preparer: MessagePreparer
     cache: WindowCache
     withdrawals: Withdrawals
-    rules: Rules
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
