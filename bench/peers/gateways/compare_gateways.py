@@ -44,6 +44,8 @@ class Front(NamedTuple):
     servers: Sequence[Server]
     """The first takes the requests."""
     turns: int = 40
+    messages_at_once: int = 2
+    """In each request of the history."""
 
 
 @dataclass
@@ -82,8 +84,9 @@ def main() -> None:
             said = history(size)
             chats = [Chat(http, front) for front in fronts]
             for chat in chats:
-                for start in range(0, len(said), 2):
-                    chat.turn(said[start : start + 2])
+                step = chat.front.messages_at_once
+                for start in range(0, len(said), step):
+                    chat.turn(said[start : start + step])
             rounds = [
                 [measure(copy(chat), model, said) for chat in chats] for _ in range(options.rounds)
             ]
@@ -119,7 +122,8 @@ def running_fronts(upstream: str, *, is_alone: bool) -> Iterator[list[Front]]:
             other = stack.enter_context(server(agentic, "/health", variables))
             fronts.append(Front("agentic-api", "qwen3", [other]))
             other = stack.enter_context(server(ogx, "/v1/health", variables))
-            fronts.append(Front("OGX", "vllm/qwen3", [other], turns=4))
+            # After a history in pairs, a response takes it three seconds at 100,000 tokens.
+            fronts.append(Front("OGX", "vllm/qwen3", [other], turns=4, messages_at_once=100))
         yield fronts
 
 
