@@ -21,7 +21,7 @@ REPLACED = (
     (r"\basync |\bawait ", ""),
     (r"\basyncio\b", "time"),
     (r"__a(?=enter__|exit__)", "__"),
-    (r"\.a(?=close\(|read\(|iter_bytes\()", "."),
+    (r"\basync_(?=transport)| +A `ClientSession` of aiohttp.*\n", ""),
 )
 
 

@@ -4,6 +4,7 @@ import logging
 import os
 import re
 import signal
+import ssl
 import sys
 import threading
 from pathlib import Path
@@ -98,7 +99,8 @@ def gateway(exit_with_stdin: bool, **options: Any) -> None:
 
     from context_gateway.routes.app import make_app
 
-    settings = Settings(upstream_api_key=os.environ.get("UPSTREAM_API_KEY", "").strip(), **options)
+    upstream_api_key = os.environ.get("UPSTREAM_API_KEY", "").strip()
+    settings = Settings(upstream_api_key=upstream_api_key, store_tls=_store_tls(), **options)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
     if exit_with_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, daemon=True).start()
@@ -124,6 +126,16 @@ def gateway(exit_with_stdin: bool, **options: Any) -> None:
         raise click.UsageError(
             f"Cannot listen on {address}: {error.strerror}. Choose another port."
         ) from error
+
+
+def _store_tls() -> ssl.SSLContext:
+    """Trusts the authorities in `CONTEXTSTORE_CA_CERT`; without it, those of the system."""
+    authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
+    try:
+        return ssl.create_default_context(cadata=authorities or None)
+    except (ssl.SSLError, TypeError):
+        text = "CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path."
+        raise click.UsageError(text) from None
 
 
 def _stop_at_end_of_stdin() -> None:

@@ -1,5 +1,6 @@
 """What the operator of a gateway decides."""
 
+import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -16,6 +17,7 @@ class Settings:
     upstream_key_file: Path | None
     upstream_timeout_s: float
     url: str
+    store_tls: ssl.SSLContext
     host: str
     port: int
     context_tokens: int | None

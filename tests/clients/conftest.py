@@ -9,9 +9,12 @@ import pytest
 import contextstore
 from formats import validators
 from formats.provider import Provider, running
+from support.machine.coroutines import pytest_pyfunc_call
 from support.machine.environments import PYTHON_SDKS
 from support.machine.missing import skip_outside_ci
 from support.nodes.contextstore_process import RunningNode, running_node
+
+__all__ = ["pytest_pyfunc_call"]
 
 collect_ignore = ["frameworks"]
 """These tests run in an environment of their own, see `test_frameworks.py`."""

@@ -1,4 +1,4 @@
-"""Both clients trust a private authority that they get in the environment, and no other."""
+"""The clients and the gateway trust a private authority from the environment, and no other."""
 
 import asyncio
 import os
@@ -10,6 +10,8 @@ import pytest
 
 from context_operator.credentials.certificates import issue, make_authority
 from contextstore import AsyncStore, Store, Unavailable
+from support.gateway.gateways import running_gateway
+from support.gateway.model_server import running_model
 from support.machine.missing import skip_outside_ci
 from support.nodes.contextstore_process import running_node
 from support.nodes.typescript_client import CLIENT, build_client
@@ -58,6 +60,14 @@ def test_the_python_client_trusts_the_authority(url: str, monkeypatch: pytest.Mo
     monkeypatch.setenv("CONTEXTSTORE_CA_CERT", "/etc/ca.crt")
     with pytest.raises(ValueError, match="not its path"):
         Store(url)
+
+
+def test_the_gateway_trusts_the_authority(url: str) -> None:
+    with (
+        running_model(4_000) as model,
+        running_gateway(url, model.url, authority=AUTHORITY.certificate) as gateway,
+    ):
+        assert gateway.ask("Hello")["status"] == "completed"
 
 
 def test_the_typescript_client_trusts_the_authority(url: str) -> None:

@@ -4,11 +4,10 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 import anyio
-import httpx2
 
 from contextstore.core import history_tools, lists, searches
 from contextstore.core.background import AsyncBackground
@@ -23,7 +22,6 @@ from contextstore.core.contexts import (
 )
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import (
-    PROBE_TIMEOUT_S,
     Lost,
     Probe,
     Request,
@@ -35,13 +33,7 @@ from contextstore.core.exchange import (
 )
 from contextstore.core.following import Follower
 from contextstore.core.messages import Branch, Media, encode
-from contextstore.core.options import (
-    AsyncHttp,
-    AsyncHttpClient,
-    find_transport_error,
-    shared,
-    timeout_for,
-)
+from contextstore.core.options import shared, timeout_for
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -62,6 +54,7 @@ from contextstore.core.responses import (
     WindowChange,
 )
 from contextstore.core.searches import Note, SearchResults
+from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
@@ -115,6 +108,7 @@ class AsyncStore:
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
                 replaces its timeouts, and `close` closes it. Without it, the client trusts the
                 authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
+                A `ClientSession` of aiohttp works too, and takes less CPU time.
 
         Raises:
             ValueError: A URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
@@ -124,9 +118,7 @@ class AsyncStore:
             url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
         )
         self._background = AsyncBackground()
-        # httpx has the same calls as httpx2, but its own errors.
-        self._http = AsyncHttp() if http is None else cast(httpx2.AsyncClient, http)
-        self._transport_error = find_transport_error(self._http, httpx2.AsyncClient)
+        self._transport = async_transport(http)
 
     def context(
         self,
@@ -326,17 +318,14 @@ class AsyncStore:
             step = export.request()
             outcome: Response | Lost
             try:
-                async with self._http.stream(
-                    step.method, step.url, headers=step.headers, timeout=self._shared.stream_timeout
-                ) as response:
-                    if response.status_code == 200:
-                        async for chunk in response.aiter_bytes():
+                async with self._transport.stream(step, self._shared.stream_timeout) as body:
+                    if not isinstance(body, Response):
+                        async for chunk in body:
                             for context in export.contexts(chunk):
                                 yield context
                         return
-                    body = await response.aread()
-                    outcome = Response(response.status_code, response.headers, body)
-            except self._transport_error as error:
+                    outcome = body
+            except self._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             await asyncio.sleep(export.pause_s(outcome))
 
@@ -418,24 +407,21 @@ class AsyncStore:
         retries = RetryBudget(exchange.nodes, exchange.retry_s if retry_s is None else retry_s)
         while True:
             node = exchange.nodes.current
-            url = exchange.nodes.urls[node] + path
+            step = Send("GET", exchange.nodes.urls[node] + path, exchange.headers, None)
             outcome: Response | Lost
             try:
-                async with self._http.stream(
-                    "GET", url, headers=exchange.headers, timeout=timeout
-                ) as response:
-                    if response.status_code == 200:
-                        return await read(response.aiter_bytes())
-                    body = await response.aread()
-                    outcome = Response(response.status_code, response.headers, body)
-            except self._transport_error as error:
+                async with self._transport.stream(step, timeout) as body:
+                    if not isinstance(body, Response):
+                        return await read(body)
+                    outcome = body
+            except self._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             await asyncio.sleep(retries.after_stream(node, outcome))
 
     async def close(self) -> None:
         """Close the connections."""
         self._background.cancel()
-        await self._http.aclose()
+        await self._transport.close()
 
     async def __aenter__(self) -> "AsyncStore":
         return self
@@ -449,10 +435,8 @@ class AsyncStore:
         try:
             while True:
                 step = steps.send(outcome)
-                if isinstance(step, Send):
+                if isinstance(step, Send | Probe):
                     outcome = await self._send(step)
-                elif isinstance(step, Probe):
-                    outcome = await self._probe(step)
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -463,30 +447,13 @@ class AsyncStore:
             result: T = end.value
             return result
 
-    async def _send(self, step: Send) -> Response | Lost:
+    async def _send(self, step: Send | Probe) -> Response | Lost:
         try:
-            response = await self._http.request(
-                step.method,
-                step.url,
-                content=step.body,
-                headers=step.headers,
-                timeout=timeout_for(self._shared.timeout, step.body),
-                # The SDKs' clients follow redirects, which can turn a write into a GET.
-                follow_redirects=False,
-            )
-        except self._transport_error as error:
+            if isinstance(step, Probe):
+                return await self._transport.probe(step)
+            return await self._transport.send(step, timeout_for(self._shared.timeout, step.body))
+        except self._transport.error as error:
             return Lost(str(error) or type(error).__name__)
-        return Response(response.status_code, response.headers, response.content)
-
-    async def _probe(self, step: Probe) -> Response | Lost:
-        request = self._http.build_request("GET", step.url, timeout=PROBE_TIMEOUT_S)
-        for name in set(request.headers) - {"host"}:  # The app's own client may have credentials.
-            del request.headers[name]
-        try:
-            response = await self._http.send(request, auth=None, follow_redirects=False)
-        except self._transport_error as error:
-            return Lost(str(error) or type(error).__name__)
-        return Response(response.status_code, response.headers, b"")
 
 
 class AsyncContext:
@@ -893,19 +860,16 @@ class AsyncContext:
             step = follower.request()
             outcome: Response | Lost = Lost("the stream ended")
             try:
-                async with self._store._http.stream(
-                    step.method, step.url, headers=step.headers, timeout=timeout
-                ) as response:
-                    if response.status_code != 200:
-                        body = await response.aread()
-                        outcome = Response(response.status_code, response.headers, body)
+                async with self._store._transport.stream(step, timeout) as body:
+                    if isinstance(body, Response):
+                        outcome = body
                     else:
-                        async for chunk in response.aiter_bytes():
+                        async for chunk in body:
                             for message in follower.messages(chunk):
                                 yield message
                             if follower.is_behind or follower.is_over:
                                 break
-            except self._store._transport_error as error:
+            except self._store._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             await asyncio.sleep(follower.pause_s(outcome))
 

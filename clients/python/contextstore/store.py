@@ -4,10 +4,8 @@ import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 from urllib.parse import urlencode
-
-import httpx2
 
 from contextstore.core import history_tools, lists, searches
 from contextstore.core.background import Background
@@ -22,7 +20,6 @@ from contextstore.core.contexts import (
 )
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import (
-    PROBE_TIMEOUT_S,
     Lost,
     Probe,
     Request,
@@ -34,13 +31,7 @@ from contextstore.core.exchange import (
 )
 from contextstore.core.following import Follower
 from contextstore.core.messages import Branch, Media, encode
-from contextstore.core.options import (
-    Http,
-    HttpClient,
-    find_transport_error,
-    shared,
-    timeout_for,
-)
+from contextstore.core.options import shared, timeout_for
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -61,6 +52,7 @@ from contextstore.core.responses import (
     WindowChange,
 )
 from contextstore.core.searches import Note, SearchResults
+from contextstore.core.transports import HttpClient, transport
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES
 from contextstore.policies import Policy
@@ -123,9 +115,7 @@ class Store:
             url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
         )
         self._background = Background()
-        # httpx has the same calls as httpx2, but its own errors.
-        self._http = Http() if http is None else cast(httpx2.Client, http)
-        self._transport_error = find_transport_error(self._http, httpx2.Client)
+        self._transport = transport(http)
 
     def context(
         self,
@@ -324,16 +314,13 @@ class Store:
             step = export.request()
             outcome: Response | Lost
             try:
-                with self._http.stream(
-                    step.method, step.url, headers=step.headers, timeout=self._shared.stream_timeout
-                ) as response:
-                    if response.status_code == 200:
-                        for chunk in response.iter_bytes():
+                with self._transport.stream(step, self._shared.stream_timeout) as body:
+                    if not isinstance(body, Response):
+                        for chunk in body:
                             yield from export.contexts(chunk)
                         return
-                    body = response.read()
-                    outcome = Response(response.status_code, response.headers, body)
-            except self._transport_error as error:
+                    outcome = body
+            except self._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             time.sleep(export.pause_s(outcome))
 
@@ -414,24 +401,21 @@ class Store:
         retries = RetryBudget(exchange.nodes, exchange.retry_s if retry_s is None else retry_s)
         while True:
             node = exchange.nodes.current
-            url = exchange.nodes.urls[node] + path
+            step = Send("GET", exchange.nodes.urls[node] + path, exchange.headers, None)
             outcome: Response | Lost
             try:
-                with self._http.stream(
-                    "GET", url, headers=exchange.headers, timeout=timeout
-                ) as response:
-                    if response.status_code == 200:
-                        return read(response.iter_bytes())
-                    body = response.read()
-                    outcome = Response(response.status_code, response.headers, body)
-            except self._transport_error as error:
+                with self._transport.stream(step, timeout) as body:
+                    if not isinstance(body, Response):
+                        return read(body)
+                    outcome = body
+            except self._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             time.sleep(retries.after_stream(node, outcome))
 
     def close(self) -> None:
         """Close the connections."""
         self._background.cancel()
-        self._http.close()
+        self._transport.close()
 
     def __enter__(self) -> "Store":
         return self
@@ -445,10 +429,8 @@ class Store:
         try:
             while True:
                 step = steps.send(outcome)
-                if isinstance(step, Send):
+                if isinstance(step, Send | Probe):
                     outcome = self._send(step)
-                elif isinstance(step, Probe):
-                    outcome = self._probe(step)
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -459,30 +441,13 @@ class Store:
             result: T = end.value
             return result
 
-    def _send(self, step: Send) -> Response | Lost:
+    def _send(self, step: Send | Probe) -> Response | Lost:
         try:
-            response = self._http.request(
-                step.method,
-                step.url,
-                content=step.body,
-                headers=step.headers,
-                timeout=timeout_for(self._shared.timeout, step.body),
-                # The SDKs' clients follow redirects, which can turn a write into a GET.
-                follow_redirects=False,
-            )
-        except self._transport_error as error:
+            if isinstance(step, Probe):
+                return self._transport.probe(step)
+            return self._transport.send(step, timeout_for(self._shared.timeout, step.body))
+        except self._transport.error as error:
             return Lost(str(error) or type(error).__name__)
-        return Response(response.status_code, response.headers, response.content)
-
-    def _probe(self, step: Probe) -> Response | Lost:
-        request = self._http.build_request("GET", step.url, timeout=PROBE_TIMEOUT_S)
-        for name in set(request.headers) - {"host"}:  # The app's own client may have credentials.
-            del request.headers[name]
-        try:
-            response = self._http.send(request, auth=None, follow_redirects=False)
-        except self._transport_error as error:
-            return Lost(str(error) or type(error).__name__)
-        return Response(response.status_code, response.headers, b"")
 
 
 class Context:
@@ -886,18 +851,15 @@ class Context:
             step = follower.request()
             outcome: Response | Lost = Lost("the stream ended")
             try:
-                with self._store._http.stream(
-                    step.method, step.url, headers=step.headers, timeout=timeout
-                ) as response:
-                    if response.status_code != 200:
-                        body = response.read()
-                        outcome = Response(response.status_code, response.headers, body)
+                with self._store._transport.stream(step, timeout) as body:
+                    if isinstance(body, Response):
+                        outcome = body
                     else:
-                        for chunk in response.iter_bytes():
+                        for chunk in body:
                             yield from follower.messages(chunk)
                             if follower.is_behind or follower.is_over:
                                 break
-            except self._store._transport_error as error:
+            except self._store._transport.error as error:
                 outcome = Lost(str(error) or type(error).__name__)
             time.sleep(follower.pause_s(outcome))
 

@@ -24,7 +24,7 @@ routes = web.RouteTableDef()
 
 def make_app(settings: Settings) -> web.Application:
     async def services(app: web.Application) -> AsyncIterator[None]:
-        metrics, tenants = Metrics(), Tenants(settings.url)
+        metrics, tenants = Metrics(), Tenants(settings.url, settings.store_tls)
         upstream = Upstream(settings, metrics)
         await upstream.check()
         app[SERVICES] = Services(settings, tenants, upstream, metrics)

@@ -1,4 +1,4 @@
-"""A store with the app's own client of httpx or httpx2."""
+"""A store with the app's own client of httpx, httpx2 or aiohttp."""
 
 import os
 import socket
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import aclosing, closing
 from typing import Any
 
+import aiohttp
 import anthropic
 import httpx
 import httpx2
@@ -17,6 +18,7 @@ from contextstore import AsyncStore, ContextStoreError, Store, Unavailable
 
 CLIENTS = [httpx.Client, httpx2.Client, openai.DefaultHttpxClient, anthropic.DefaultHttpxClient]
 ASYNC_CLIENTS = [
+    aiohttp.ClientSession,
     httpx.AsyncClient,
     httpx2.AsyncClient,
     openai.DefaultAsyncHttpxClient,

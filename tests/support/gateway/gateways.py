@@ -60,7 +60,11 @@ def announced_url(running: RunningNode) -> str:
 
 @contextmanager
 def running_gateway(
-    store_url: str, upstream: str, *options: str, key: str = "any"
+    store_url: str,
+    upstream: str,
+    *options: str,
+    key: str = "any",
+    authority: str = "",
 ) -> Iterator[Gateway]:
     """On a free port. Its calls have this key."""
     words = [
@@ -74,7 +78,9 @@ def running_gateway(
         upstream,
         *options,
     ]
-    with running_process(words, ready=False, UPSTREAM_API_KEY=KEY) as running:
+    with running_process(
+        words, ready=False, UPSTREAM_API_KEY=KEY, CONTEXTSTORE_CA_CERT=authority
+    ) as running:
         url, headers = announced_url(running), {"Authorization": f"Bearer {key}"}
         with httpx.Client(base_url=url, headers=headers, timeout=120, trust_env=False) as http:
             yield Gateway(url, running, http)

@@ -4,21 +4,16 @@
         view = await client.request("GET", context_path("chat-1"))
 
 The client's requests go through aiohttp. An import or a restore sends several requests for each
-context. With httpx's own connection pool, they take several times as much CPU time, and more with
-each further connection.
+context. With the client's own HTTP library, they take several times as much CPU time.
 """
 
-import asyncio
-import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import wraps
 from typing import Any
 from urllib.parse import quote
 
 import aiohttp
-import httpx
-from yarl import URL
 
 from context_node.cli.remote.options import interruptible, node_options, own_key, trusted
 from context_node.server.exits import CannotStart, WorkFailed
@@ -75,7 +70,8 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
     """A client of the node at `url`. Raises `CannotStart` if no node responds."""
     secret_key = None if key else own_key(url)
-    async with httpx.AsyncClient(transport=_AiohttpTransport(trusted(url))) as http:
+    connector = aiohttp.TCPConnector(limit=0, ssl=trusted(url))
+    async with aiohttp.ClientSession(connector=connector) as http:
         try:
             client = AsyncStore(
                 url,
@@ -148,64 +144,19 @@ async def lines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         raise Unavailable("The response ended in the middle of a message.")
 
 
-async def _check_node(http: httpx.AsyncClient, url: str) -> None:
+async def _check_node(http: aiohttp.ClientSession, url: str) -> None:
     """Ask once, without retries, so that a wrong URL is reported immediately."""
+    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
     try:
-        status = (await http.get(f"{url}/health/live", timeout=TIMEOUT_S)).status_code
-    except httpx.TransportError as error:
+        async with http.get(f"{url}/health/live", timeout=timeout, allow_redirects=False) as live:
+            status = live.status
+    except (aiohttp.ClientError, OSError) as error:
+        why = str(error) or type(error).__name__
         raise CannotStart(
-            f"No node responds at {url} ({error}). Start one with `contextstore dev`, or set --url."
+            f"No node responds at {url} ({why}). Start one with `contextstore dev`, or set --url."
         ) from error
     if status != 200:
         raise CannotStart(
             f"The server at {url} is not a Context Store node (GET /health/live returned"
             f" {status}). Check --url."
         )
-
-
-class _AiohttpTransport(httpx.AsyncBaseTransport):
-    """Lets httpx send its requests through aiohttp. Has any number of connections, and uses no
-    proxy. Create it in a running event loop."""
-
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        connector = aiohttp.TCPConnector(limit=0, ssl=tls)
-        self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
-
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        limits_s = request.extensions["timeout"]
-        timeout = aiohttp.ClientTimeout(connect=limits_s["connect"], sock_read=limits_s["read"])
-        with _as_httpx_errors():
-            async with asyncio.timeout(limits_s["write"]):  # aiohttp has no timeout for writes.
-                response = await self._session.request(
-                    request.method,
-                    URL(str(request.url), encoded=True),
-                    headers=request.headers,
-                    data=request.content or None,
-                    allow_redirects=False,
-                    timeout=timeout,
-                )
-        return httpx.Response(response.status, headers=response.raw_headers, stream=_Body(response))
-
-    async def aclose(self) -> None:
-        await self._session.close()
-
-
-class _Body(httpx.AsyncByteStream):
-    def __init__(self, response: aiohttp.ClientResponse) -> None:
-        self._response = response
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        with _as_httpx_errors():
-            async for chunk in self._response.content.iter_any():
-                yield chunk
-
-    async def aclose(self) -> None:
-        self._response.release()
-
-
-@contextmanager
-def _as_httpx_errors() -> Iterator[None]:
-    try:
-        yield
-    except (aiohttp.ClientError, OSError) as error:
-        raise httpx.TransportError(str(error) or type(error).__name__) from error
