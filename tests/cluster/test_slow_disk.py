@@ -6,9 +6,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from context_node._native import sync_file
+from context_node.cluster.moves import FITNESS_LOOK_S
 from context_node.contexts.api.errors import OutcomeUnknown
-from context_node.replication.leadership_log import Loss
 from context_node.storage.disk import SLOW_DISK_HELD_S, DiskWatch
 from support.nodes.clusters import TestCluster, until
 from support.nodes.running_nodes import NodeLife, append, run
@@ -63,10 +65,6 @@ def slow_down(node: NodeLife) -> Callable[[float], None]:
     return lambda seconds: pause.__setitem__(0, seconds)
 
 
-def handed_over_by(node: NodeLife) -> int:
-    return node.engine.leaderships.lost[Loss.HANDED_OVER]
-
-
 async def write(node: NodeLife) -> None:
     """Keep the disks busy. A leadership that moves may leave a write's outcome unknown."""
     with suppress(OutcomeUnknown):
@@ -77,7 +75,9 @@ def led_by(node: NodeLife) -> int:
     return sum(replica.group.is_leader for replica in node.replicas)
 
 
-def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Path) -> None:
+def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
         node = await cluster.leader(0)
@@ -98,11 +98,11 @@ def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(tmp_path: Pa
             return all(len(known) == 2 for known in slow)
 
         await until(all_are_slow)
-        before = [handed_over_by(each) for each in cluster.nodes]
-        for _ in range(3):
+        caplog.clear()
+        for _ in range(int(FITNESS_LOOK_S / 0.05) + 1):  # Until each node has looked once.
             await write(node)
-        # An election may move leaderships on a busy machine, but no node hands one over.
-        assert [handed_over_by(each) for each in cluster.nodes] == before
+        # The first slow node may have begun a transfer that ends only now. But no node begins one.
+        assert "transferring" not in caplog.text
         for each in cluster.nodes:
             each.engine.disk._slow_until = -1.0
             if each is not node:
