@@ -66,6 +66,30 @@ def test_responses_at_the_same_time_both_stay(gateway: Gateway, model: Model, st
     assert "Slow" not in str([*store.context(name).history(branch="all")])
 
 
+def test_a_conversation_loses_nothing_that_parallel_requests_have_added(
+    gateway: Gateway, model: Model
+):
+    name = create(gateway)
+    path = f"/conversations/{name}/items"
+
+    def add(number: int) -> list[str]:
+        said = f"No. {number}"
+        if number % 3:
+            answer = gateway.ask(said, conversation=name, instructions=f"Rule {number % 2}")
+            return [said, answer["output"][0]["content"][0]["text"]]
+        gateway.http.post(path, json={"items": [user(said)]}).raise_for_status()
+        return [said]
+
+    with ThreadPoolExecutor(6) as pool:
+        added = [said for some in pool.map(add, range(18)) for said in some]
+
+    items = gateway.http.get(path, params={"limit": 100}).json()["data"]
+    assert sorted(item["content"][0]["text"] for item in items) == sorted(added)
+    gateway.ask("Last", conversation=name)
+    given = "".join(content for _, content in model.said())
+    assert all(said in given for said in added)
+
+
 def test_a_question_that_is_repeated_with_its_result_is_stored_once(gateway: Gateway):
     name, asked = create(gateway), [user("The weather?")]
     called = gateway.ask(asked, conversation=name, tools=[WEATHER])["output"][0]

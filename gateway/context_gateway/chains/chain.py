@@ -94,10 +94,13 @@ class Chain:
         return (found["seq"], found["messages"][0]) if found and found["messages"] else None
 
     async def newest(self) -> Json | None:
-        """The last message of the active branch that is no input of an unfinished response."""
+        """The end of a conversation: its last message that is no input of an unfinished response.
+        It may be on another branch than the active one, which follows the newest input."""
         before: int | None = None
         while True:
-            page = await self.context.page(before_seq=before, limit=8, media="reference")
+            page = await self.context.page(
+                before_seq=before, limit=8, branch="all", media="reference"
+            )
             for message in page.messages[::-1]:
                 group = group_of(message.get("id"))
                 if group is None or group.nonce != INPUT:

@@ -91,25 +91,25 @@ async def reopen_window(chain: Chain, opened: Opened, settings: Json, budget: in
 
 async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
     """Append the output and the record behind their input."""
-    messages = [*output, record.as_message()]
+    messages, in_conversation = [*output, record.as_message()], "conversation" in record.response
+    # A conversation must have got nothing but this input since its parent.
+    last_seq = opened.parent_seq + len(opened.items) if in_conversation else None
     async with chain.turn:
         known, version = chain.known, opened.window.version
         try:
             # Only an answer on the active branch corrects the store's count by its usage.
             appended = await chain.context.append(
-                messages, window=opened.window, if_version=version
+                messages, window=opened.window, if_version=version, if_seq=last_seq
             )
         except Conflict as conflict:
             if isinstance(conflict, Deleted):
                 raise
-            if "conversation" in record.response:
+            if in_conversation:
                 return await _commit_last(chain, opened, output, record)
             appended = await chain.context.append(messages, parent=opened.input_seq)
         if known is None or known.version + 1 != appended.version:
             return chain.remember(None)
-        newest = (
-            None if "conversation" in record.response else (record.response["id"], appended.seq)
-        )
+        newest = None if in_conversation else (record.response["id"], appended.seq)
         chain.remember(Known(appended.version, known.settings, newest))
 
 
