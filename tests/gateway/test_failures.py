@@ -15,8 +15,15 @@ from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Tenant
 from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store, Window
-from support.gateway.gateways import Gateway, announced_url, context_of, error_of, running_gateway
-from support.gateway.model_server import KEY, Model, Step, call, end, text
+from support.gateway.gateways import (
+    Gateway,
+    announced_url,
+    context_of,
+    error_of,
+    running_gateway,
+    user,
+)
+from support.gateway.model_server import KEY, Json, Model, Step, call, end, text
 from support.machine.waiting import wait_until
 from support.nodes.clusters import free_port
 from support.nodes.contextstore_process import COMMAND, RunningNode, running_node, running_process
@@ -209,6 +216,33 @@ def test_a_window_has_its_own_instructions_if_a_response_shows_another_gateways_
             return (await writes.reopen_window(chain, opened, settings, None)).window
 
     assert asyncio.run(read()).messages[0]["content"] == "Mine" and not others
+
+
+@pytest.mark.parametrize(
+    ("said", "theirs"),
+    [
+        ((), {"instructions": "Theirs"}),
+        (("One",), {"model": "gemma-3"}),
+        (("One",), {"token_budget": 3_000}),
+    ],
+)
+def test_a_window_has_its_own_settings_also_where_others_leave_the_version_as_it_is(
+    gateway: Gateway, node: RunningNode, keys: dict[str, str], said: tuple[str, ...], theirs: Json
+):
+    name = gateway.http.post("/conversations", json={"items": [*map(user, said)]}).json()["id"]
+    settings = {"instructions": "Mine", "model": "qwen3", "token_budget": 2_000}
+
+    async def read() -> Window:
+        async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
+            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            await writes.configure(chain, settings)
+            await client.request("PUT", chain.path, theirs)
+            place = Place(chain, len(said), [{"type": "message", **user("Two")}], "")
+            return (await writes.open_window(chain, place, settings)).window
+
+    window = asyncio.run(read())
+    assert window.messages[0]["content"] == "Mine"
+    assert (window.body["model"], window.token_budget) == ("qwen3", 2_000)
 
 
 def test_a_new_chain_expires_only_until_it_has_a_response(

@@ -4,6 +4,9 @@ Instructions and tools belong to one request, but are settings of a whole contex
 is read on the condition that nothing has changed since the settings were compared. The response to
 a PUT or a switch describes the context as it is by then, perhaps after another gateway's write.
 
+The version does not cover everything. It stays while a context has no messages, and a change of the
+model or the budget raises it only if it rewrites the window. So these are checked in the window.
+
 Windows are read without `segments`, in which each record of a response would be a gap.
 """
 
@@ -65,8 +68,10 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
     request = [parent_seq, items, [settings.get(name) for name in OF_REQUEST]]
     group = Group(chain.id, digest_text(msgspec.json.encode(request)), INPUT)
     batches = [*_batches(group, items)]
+    is_shared_and_empty = place.chain is not None and not parent_seq
+    may_step = len(batches) == 1 and not is_shared_and_empty
     async with chain.turn:
-        for _ in range(2 if len(batches) == 1 else 0):  # What this gateway knows may be old.
+        for _ in range(2 if may_step else 0):  # What this gateway knows may be old.
             known = await _settled(chain, settings)
             if known is not assumed:
                 await _check_parent(chain, assumed)
@@ -209,7 +214,7 @@ async def _step(chain: Chain, parent_seq: int, batch: list[Json], known: Known) 
     if window.appended is None or not known.version < window.appended.version == window.version:
         return None
     chain.remember(Known(window.version, known.settings))
-    return window
+    return window if _is_for(window, known.settings, None) else None
 
 
 async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) -> int:
@@ -236,7 +241,7 @@ async def _read(chain: Chain, head_seq: int, settings: Json, budget: int | None)
         except Conflict as conflict:
             await _pause(conflict)
         else:
-            if window.body["head_seq"] == head_seq:
+            if window.body["head_seq"] == head_seq and _is_for(window, settings, budget):
                 return window
     raise _busy()
 
@@ -255,6 +260,11 @@ async def _settled(chain: Chain, settings: Json) -> Known:
             return known
         version_before, info = info["version"], await _put(chain, settings, info)
     raise _busy()
+
+
+def _is_for(window: Window, settings: Json, budget: int | None) -> bool:
+    names = ("model",) if budget else ("model", "token_budget")
+    return _has(window.body, {name: settings[name] for name in names if name in settings})
 
 
 def _has(present: Json, settings: Json) -> bool:
