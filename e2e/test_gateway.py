@@ -30,11 +30,11 @@ quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
 subprocess.Popen([sys.executable, "-c", {MODEL!r}], start_new_session=True, **quiet)
 """
 CHAT = """
-import os, httpx
+import os, httpx2
 headers, last = {"Authorization": "Bearer " + os.environ["CONTEXTSTORE_API_KEY"]}, {}
 for question in ("One", "Two"):
     body = {"model": "chat", "input": question, "previous_response_id": last.get("id")}
-    last = httpx.post(URL + "/responses", json=body, headers=headers, timeout=60).json()
+    last = httpx2.post(URL + "/responses", json=body, headers=headers, timeout=60).json()
 print(last["output"][0]["content"][0]["text"])
 """
 

@@ -13,10 +13,10 @@ from drivers.store_cluster import Cluster
 
 KIND = "FilesHealthy"
 PICTURE = r"""
-import base64, json, os, random, struct, httpx
+import base64, json, os, random, struct, httpx2
 header = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR" + struct.pack(">II", 640, 480)
 picture = base64.b64encode(header + random.Random(1).randbytes(2_000_000)).decode()
-api = httpx.Client(
+api = httpx2.Client(
     base_url=os.environ["CONTEXTSTORE_URL"] + "/v1/contexts/photo",
     headers={"Authorization": "Bearer " + os.environ["CONTEXTSTORE_API_KEY"]},
     timeout=60,
