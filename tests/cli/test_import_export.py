@@ -478,3 +478,17 @@ def test_a_large_photo_survives_an_import_and_an_export(node: RunningNode, tmp_p
     imported(node, "-", "--prefix", "copy-", stdin=exported.stdout)
 
     assert get(node, "/v1/contexts/copy-c/messages?format=openai")["messages"] == [message]
+
+
+def test_a_dry_run_needs_no_node_and_reports_what_would_fail() -> None:
+    rows = b"chat_id,sender,text,ip\n1,human,Hi,::1\n1,Support,Hello,\n2,human,Hi,\n"
+    command = ["import", "-", "--dry-run", "--url", "http://127.0.0.1:1"]
+
+    refused = run_command(*command, stdin=rows)
+    explained = run_command(*command, "--role", "support=assistant", stdin=rows)
+
+    assert refused.returncode == 1 and b"chat_id 1: Message 2: The role 'Support'" in refused.stderr
+    assert explained.returncode == 0, explained.stderr
+    assert explained.stdout == b"Would import 2 contexts with 3 messages.\n"
+    assert b"Roles 'Support' read as assistant: 1\n" in explained.stderr
+    assert b"Fields 'ip' kept as metadata: 1\n" in explained.stderr

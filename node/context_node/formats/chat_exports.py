@@ -132,10 +132,13 @@ _RESULTS = ("observation", "function_response", "function", "tool")
 
 
 def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
-    """Read `[{"from", "value"}]`. An unknown speaker is a user, with `metadata.name`."""
+    """Read `[{"from", "value"}]`. An unknown speaker is a user, with `metadata.name`. Other fields
+    stay on their message."""
     transcript = Transcript()
-    for said in msgspec.convert(messages, list[_Said]):
+    for said, given in zip(msgspec.convert(messages, list[_Said]), messages, strict=True):
         speaker = said.speaker.lower().replace("-", "_")
+        others = {name: given[name] for name in given if name not in ("from", "value")}
+        first = len(transcript.messages)
         transcript.begin()
         if speaker == "function_call" and (calls := _parse_calls(said.value)):
             for call in calls:
@@ -149,6 +152,7 @@ def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
         else:
             transcript.begin(name=None if speaker in ("human", "user") else said.speaker)
             transcript.add_text("user", said.value)
+        transcript.messages[first:] = [others | each for each in transcript.messages[first:]]
     return transcript
 
 
@@ -201,13 +205,13 @@ _TEXT_FIELDS = (
 def read_chatgpt(record: dict[str, Any]) -> Transcript:
     """Read an element of ChatGPT's conversations.json."""
     chat = msgspec.convert(record, _GptChat)
-    transcript = Transcript(title=chat.title, created_at=_timestamp(chat.create_time))
+    transcript = Transcript(title=chat.title, created_at=timestamp(chat.create_time))
     parents = {key: node.parent for key, node in chat.mapping.items()}
     messages = {key: node.message for key, node in chat.mapping.items() if node.message}
     leaf = chat.current_node
     if leaf not in parents:
         leaf = max(reversed(messages), key=lambda key: messages[key].create_time or 0, default=None)
-    times = {key: _timestamp(message.create_time) for key, message in messages.items()}
+    times = {key: timestamp(message.create_time) for key, message in messages.items()}
     for key in _walk(transcript, parents, times, leaf):
         if key in messages:
             _add_gpt_message(transcript, messages[key])
@@ -218,7 +222,7 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
     content, role = message.content or {}, message.author.role
     content_type, facts = content.get("content_type"), message.metadata or {}
     model = string_or_empty(facts.get("model_slug")) if role == "assistant" else None
-    transcript.begin(_timestamp(message.create_time), model=model)
+    transcript.begin(timestamp(message.create_time), model=model)
     text = _gpt_text(transcript, content)
     if role != "user":
         cited = _objects(facts.get("content_references"))
@@ -266,10 +270,10 @@ def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:
     return "\n\n".join(filter(None, texts))
 
 
-def _timestamp(time: float | str | None) -> str | None:
+def timestamp(time: float | str | None) -> str | None:
     """RFC 3339; None if it is no time. Some exports have milliseconds among the seconds."""
     with suppress(ValueError):
-        time = unix_s(time) if isinstance(time, str) else time
+        time = min(unix_s(time), 1e11) if isinstance(time, str) else time
     if isinstance(time, str) or not time or not 0 < time <= 1e14:
         return None
     moment = datetime.fromtimestamp(time / 1000 if time > 1e11 else time, UTC)
@@ -301,10 +305,10 @@ class _ClaudeChat(msgspec.Struct):
 def read_claude(record: dict[str, Any]) -> Transcript:
     """Read an element of Claude's conversations.json."""
     chat = msgspec.convert(record, _ClaudeChat)
-    transcript = Transcript(title=chat.name, created_at=_timestamp(chat.created_at))
+    transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at))
     for message in _claude_messages(transcript, chat):
         role = "user" if message.sender == "human" else message.sender
-        transcript.begin(_timestamp(message.created_at))
+        transcript.begin(timestamp(message.created_at))
         texts = {
             string_or_empty(each.get("file_name")): string_or_empty(each.get("extracted_content"))
             for each in (*(message.files or ()), *(message.attachments or ()))

@@ -12,7 +12,7 @@ import click
 
 from context_node.cli.conversations.exporter import Exporter, resume_point
 from context_node.cli.conversations.files import open_conversations
-from context_node.cli.conversations.importer import Importer, ImportOptions
+from context_node.cli.conversations.importer import Importer, ImportOptions, ImportReport, dry_run
 from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
 from context_node.cli.remote.options import (
     concurrency_option,
@@ -24,12 +24,36 @@ from context_node.cli.remote.options import (
     selector_options,
 )
 from context_node.cli.remote.progress import ProgressBar
+from context_node.http.schema.parsing import ROLES
 from context_node.server.exits import CannotStart, WorkFailed
+
+
+def _roles(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> dict[str, str]:
+    roles = {name.lower(): role for name, _, role in (text.rpartition("=") for text in given)}
+    if "" in roles or not ROLES.issuperset(roles.values()):
+        raise click.BadParameter(f"use NAME=ROLE, with one of {', '.join(sorted(ROLES))}.")
+    return roles
 
 
 @click.command("import")
 @click.argument("file", metavar="FILE")
 @node_options
+@click.option(
+    "--dry-run",
+    "is_dry_run",
+    is_flag=True,
+    help="Only show how FILE would be read. Needs no node, and checks no sizes or settings.",
+)
+@click.option(
+    "--role",
+    "roles",
+    multiple=True,
+    metavar="NAME=ROLE",
+    callback=_roles,
+    help="What a role in FILE stands for, such as support=assistant. May be repeated.",
+)
 @click.option("--prefix", default="", metavar="TEXT", help="Text to add before every id.")
 @click.option(
     "--token-budget",
@@ -56,6 +80,8 @@ async def import_command(
     file: str,
     url: str,
     key: str | None,
+    is_dry_run: bool,
+    roles: dict[str, str],
     prefix: str,
     token_budget: int | None,
     concurrency: int,
@@ -67,13 +93,18 @@ async def import_command(
 
     \b
     - JSON Lines or a JSON array of {"id": "chat-1", "messages": […]}, with messages of any SDK
+    - the rows of a table as JSON or CSV: {"chat_id": 1, "role": "bot", "content": "Hi"}
     - ShareGPT: {"conversations": [{"from": "human", "value": "Hi"}]}
     - an export of ChatGPT or Claude: the ZIP archive, or its conversations.json
 
     FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
-    may have the settings of a context, as written by `export`; other fields become metadata. Of a
-    chat with edited or regenerated messages, the branch that the app shows is imported. Named
+    may have the settings of a context, as written by `export`; other fields become metadata. Named
     policies of an export are created if the cluster lacks them, which needs a key of scope admin.
+    All branches of a chat app's export are imported, and the one that the app shows is active.
+
+    Messages keep their times. Common names such as `created_at`, `sender` and `bot` are understood.
+    Other fields of a message become its metadata, which no model gets. The command lists each such
+    decision, and refuses a conversation with a role or a time that it cannot read.
 
     The command is safe to repeat: it skips messages that already exist. After an interruption, or
     after you corrected failed conversations, run the same command again. These are reported with
@@ -83,13 +114,22 @@ async def import_command(
 
     \b
         contextstore import chats.jsonl
+        contextstore import messages.csv --role support=assistant --dry-run
         contextstore import chats.jsonl.gz --token-budget 4000 --prefix archive:
         contextstore import chatgpt-export.zip --prefix chatgpt:
         zcat chats.jsonl.gz | contextstore import - --url http://node:4000
     """
     started = time.monotonic()
     options = ImportOptions(prefix, token_budget, concurrency, batch, trust_policies)
-    with open_conversations(file) as conversations:
+    with open_conversations(file, roles) as conversations:
+        if is_dry_run:
+            with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
+                report = await dry_run(conversations, progress)
+            click.echo(
+                f"Would import {report.contexts:,} contexts with {report.appended:,} messages."
+            )
+            _finish(report, "would fail; see above.")
+            return
         async with connected(url, key) as client:
             with ProgressBar("import", conversations.size, unit="B", quiet=quiet) as progress:
                 report = await Importer(client, options, progress).run(conversations)
@@ -99,14 +139,22 @@ async def import_command(
         f"Imported {report.contexts:,} contexts: {report.appended:,} messages appended,"
         f" {report.present:,} already existed, in {seconds:.1f} s{rate}."
     )
+    _finish(
+        report,
+        "failed; see above. Correct them and run the same command again. It skips messages that"
+        " already exist.",
+    )
+
+
+def _finish(report: ImportReport, failure: str) -> None:
+    """List what was interpreted or left out. Raises `WorkFailed` if conversations failed."""
+    for what, number in sorted(report.notes.items()):
+        click.echo(f"{what}: {number:,}", err=True)
     for what, number in report.left_out.most_common():
         click.echo(f"Left out {what}: {number:,}", err=True)
     if report.failed:
         noun = "conversation" if report.failed == 1 else "conversations"
-        raise WorkFailed(
-            f"{report.failed:,} {noun} failed; see above. Correct them and run the same"
-            " command again. It skips messages that already exist."
-        )
+        raise WorkFailed(f"{report.failed:,} {noun} {failure}")
 
 
 @click.command("export")

@@ -1,14 +1,17 @@
 """Reads the files that `import` takes, one conversation at a time, whichever tool wrote them.
 
-A file is JSON Lines, a JSON array or one JSON object. It may be compressed with gzip, or be the ZIP
-archive of a chat app's export. JSON Lines need the memory of one line, the others that of the file.
-An invalid conversation becomes an `Entry` with a `problem`, and the following ones are still read.
+A file is JSON Lines, a JSON array, one JSON object or CSV. It may be compressed with gzip, or be
+the ZIP archive of a chat app's export. JSON Lines of conversations need the memory of one line, the
+others that of the file. An invalid conversation becomes an `Entry` with a `problem`, and the
+following ones are still read.
 
 `export` writes `{"id", "messages": […]}` with the context's settings, and data sets for fine-tuning
-the same without an id. `chat_exports` reads the other shapes.
+the same without an id. A table has one message a row, with the id of its conversation. `rows` reads
+the messages of both, and `chat_exports` the other shapes.
 """
 
 import codecs
+import csv
 import gzip
 import io
 import re
@@ -16,7 +19,7 @@ import sys
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
@@ -27,6 +30,15 @@ from typing import IO, Any, cast
 
 import msgspec
 
+from context_node.cli.conversations.rows import (
+    CHAT_IDS,
+    ROLES,
+    TEXTS,
+    InvalidRecord,
+    RowReader,
+    column,
+    keep_in_metadata,
+)
 from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.api.fields import Instructions, Tools
@@ -42,7 +54,7 @@ LINE_BYTES_MAX = 2 << 30
 reported and skipped."""
 
 DOCUMENT_BYTES_MAX = 2 << 30
-"""Maximum size of a file that is one JSON value, after decompression."""
+"""Maximum size of a table, or of a file that is one JSON value, after decompression."""
 
 PROBLEMS_FIRST_MAX = 50
 """A file that begins with this many invalid entries is taken for another kind of file."""
@@ -64,10 +76,6 @@ _LIMITS = HttpLimits()
 _ID = re.compile(rf"[A-Za-z0-9._:~@-]{{1,{_LIMITS.id_bytes_max}}}")
 
 
-class InvalidRecord(Exception):
-    """A value is no conversation. The message says why."""
-
-
 @dataclass(frozen=True, slots=True)
 class Conversation:
     """One conversation. `config` has the format of a PUT, `messages` that of an append."""
@@ -84,6 +92,8 @@ class Conversation:
     head_seq: int | None = None
     """The last message of the active branch, if the file names it."""
     is_deleted: bool = False
+    notes: Counter[str] = field(default_factory=Counter, compare=False)
+    """How the file was interpreted, counted by a plural noun."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,16 +104,22 @@ class Entry:
     """Such as "line 3" or "conversation 3", starting at 1."""
     conversation: Conversation | None
     problem: str = ""
+    row: dict[str, Any] | None = None
+    """The value, if it is one message with the id of its conversation."""
 
 
 class ConversationFile:
-    """The conversations of one file, in order. `size` is its size in bytes, None if unknown."""
+    """The conversations of one file, in order. `size` is its size in bytes, None if unknown.
+    `roles` says which role a lowercase name in the file stands for."""
 
-    def __init__(self, file: io.BufferedReader, size: int | None) -> None:
+    def __init__(
+        self, file: io.BufferedReader, size: int | None, roles: Mapping[str, str] = ROLES
+    ) -> None:
         self.size = size
         self._file = file
         self._share = 1.0
-        self._entries = _with_distinct_ids(_unless_foreign(self._read()))
+        self._roles = roles
+        self._entries = _with_distinct_ids(self._conversations())
 
     @property
     def position(self) -> int:
@@ -114,6 +130,52 @@ class ConversationFile:
         """The next entry, or None at the end. Damaged data ends the file with a `problem`. Raises
         `CannotStart`, before any entry, if the file has no conversations."""
         return next(self._entries, None)
+
+    def _conversations(self) -> Iterator[Entry]:
+        """The first valid entry shows whether the file is a table. Another kind of file gets one
+        error in place of a problem for each line."""
+        entries = self._read()
+        first: list[Entry] = []
+        for entry in entries:
+            first.append(entry)
+            if entry.conversation or entry.row or len(first) == PROBLEMS_FIRST_MAX:
+                break
+        if first and first[-1].row:
+            yield from self._table(chain(first, entries), column(first[-1].row, CHAT_IDS))
+        elif first and not first[-1].conversation:
+            raise CannotStart(
+                f"No conversation was found, and nothing was imported. In {first[0].location}:"
+                f' {first[0].problem}\nGive lines like {{"messages": […]}}, the rows of a table'
+                " with a column chat_id, a ShareGPT file, or an export of ChatGPT or Claude (the"
+                " ZIP archive or its conversations.json)."
+            )
+        else:
+            yield from chain(first, entries)
+
+    def _table(self, entries: Iterable[Entry], id_name: str) -> Iterator[Entry]:
+        """Group rows by conversation. They may be interleaved, so all are read first. An invalid
+        row stops the import, because any conversation may lack it."""
+        chats: dict[str, list[bytes]] = {}
+        size = 0
+        for entry in entries:
+            row = entry.row
+            if row is None or column(row, CHAT_IDS) != id_name:
+                problem = entry.problem if not row and entry.problem else f"It has no `{id_name}`."
+                raise CannotStart(
+                    f"Nothing was imported. In {entry.location}: {problem}\nEach row of a table"
+                    f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
+                )
+            rows = chats.setdefault(str(row.pop(id_name)), [])
+            rows.append(msgspec.json.encode(row))
+            if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
+                raise CannotStart(
+                    f"The table has more than {DOCUMENT_BYTES_MAX >> 30} GiB. Split it by"
+                    f" `{id_name}`, or give one conversation a line."
+                )
+        for number, (chat_id, rows) in enumerate(chats.items(), 1):
+            self._share = number / len(chats)
+            record = {"id": chat_id, "messages": [msgspec.json.decode(row) for row in rows]}
+            yield _entry(f"{id_name} {chat_id}", record, self._roles)
 
     def _read(self) -> Iterator[Entry]:
         magic = self._file.peek(4)
@@ -153,12 +215,16 @@ class ConversationFile:
                         yield replace(entry, location=f"{name}, {entry.location}")
 
     def _json(self, file: IO[bytes]) -> Iterator[Entry]:
-        """The first line that is not blank shows whether the file is one value or one a line."""
+        """The first line that is not blank shows whether the file is one value, CSV, or one value
+        a line."""
         lines = ((number, file.readline(LINE_BYTES_MAX + 1)) for number in count(1))
         number, first = next((number, text) for number, text in lines if not text.isspace())
         first = first.removeprefix(codecs.BOM_UTF8)
         if _begins_document(first):
             yield from self._document(first + file.read(DOCUMENT_BYTES_MAX))
+            return
+        if _is_csv_header(first):
+            yield from _csv_rows(chain([first], iter(lambda: next(lines)[1], b"")))
             return
         for number, text in chain([(number, first)], lines):  # noqa: B020 - begins with that line
             if not text:
@@ -169,7 +235,7 @@ class ConversationFile:
                 problem = f"It is longer than {LINE_BYTES_MAX >> 20} MiB; split the conversation."
                 yield Entry(f"line {number}", None, problem)
             elif text.strip():
-                yield parse_entry(f"line {number}", text)
+                yield parse_entry(f"line {number}", text, self._roles)
 
     def _document(self, text: bytes) -> Iterator[Entry]:
         if len(text) > DOCUMENT_BYTES_MAX:
@@ -180,64 +246,82 @@ class ConversationFile:
         try:
             elements = _ELEMENTS.decode(without_lone_surrogates(text))
         except (msgspec.DecodeError, RecursionError):
-            yield parse_entry("the file", text)
+            yield parse_entry("the file", text, self._roles)
             return
         for number, element in enumerate(elements, 1):
             self._share = number / len(elements)
-            yield parse_entry(f"conversation {number}", bytes(element))
+            yield parse_entry(f"conversation {number}", bytes(element), self._roles)
 
 
 @contextmanager
-def open_conversations(name: str) -> Iterator[ConversationFile]:
+def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[ConversationFile]:
     """Open a file, or standard input for `-`. Its first bytes decide how it is read. Raises
     `CannotStart` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
-            yield ConversationFile(stdin, None)
+            yield ConversationFile(stdin, None, roles)
         return
     path = Path(name)
     if path.is_dir():
         raise CannotStart(f"{name} is a folder. Give a file, such as its conversations.json.")
     try:
         with path.open("rb") as file:
-            yield ConversationFile(file, path.stat().st_size if file.seekable() else None)
+            yield ConversationFile(file, path.stat().st_size if file.seekable() else None, roles)
     except OSError as error:
         raise CannotStart(f"{name} cannot be read: {error.strerror}.") from error
 
 
-def parse_entry(location: str, text: bytes) -> Entry:
+def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) -> Entry:
     """Parse the JSON of one conversation."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         return Entry(location, None, f"It is not JSON: {error}.")
+    return _entry(location, record, roles)
+
+
+def _entry(location: str, record: Any, roles: Mapping[str, str]) -> Entry:
     try:
-        return Entry(location, parse_record(record))
+        return Entry(location, parse_record(record, roles))
     except InvalidRecord as error:
-        return Entry(location, None, str(error))
+        return Entry(location, None, str(error), record if _is_row(record) else None)
+
+
+def _is_row(record: Any) -> bool:
+    lists = (*_MESSAGE_LISTS, "mapping", "chat_messages")
+    return (
+        isinstance(record, dict)
+        and record.keys().isdisjoint(lists)
+        and bool(column(record, CHAT_IDS))
+    )
+
+
+def _is_csv_header(line: bytes) -> bool:
+    is_names = re.fullmatch(rb'[\w ,"-]+\s*', line)
+    names = line.decode().strip().replace('"', "").split(",") if is_names else []
+    return bool(column(dict.fromkeys(names, ""), CHAT_IDS))
+
+
+def _csv_rows(lines: Iterable[bytes]) -> Iterator[Entry]:
+    """An empty value is NULL, unless it is the text of the message."""
+    csv.field_size_limit(LINE_BYTES_MAX - 1)
+    reader = csv.reader((line.decode() for line in lines), strict=True)
+    try:
+        names = next(reader)
+        text_name = column(dict.fromkeys(names, ""), TEXTS)
+        for values in filter(None, reader):
+            if len(values) != len(names):
+                raise csv.Error(f"{len(values)} values for {len(names)} columns")
+            pairs = zip(names, values, strict=True)
+            row = {name: value for name, value in pairs if value or name == text_name}
+            yield _entry(f"line {reader.line_num}", row, ROLES)
+    except (csv.Error, UnicodeDecodeError) as error:
+        yield Entry(f"line {reader.line_num}", None, f"It is not CSV in UTF-8: {error}.")
 
 
 def _begins_document(line: bytes) -> bool:
     start = line.strip()
     return start.startswith(b"[") or start == b"{"
-
-
-def _unless_foreign(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """The same entries, or one error in place of a problem for each line of another kind of
-    file."""
-    first: list[Entry] = []
-    for entry in entries:
-        first.append(entry)
-        if entry.conversation is not None or len(first) == PROBLEMS_FIRST_MAX:
-            break
-    if first and first[-1].conversation is None:
-        raise CannotStart(
-            f"No conversation was found, and nothing was imported. In {first[0].location}:"
-            f' {first[0].problem}\nGive lines like {{"messages": […]}}, a ShareGPT file, or an'
-            " export of ChatGPT or Claude (the ZIP archive or its conversations.json)."
-        )
-    yield from first
-    yield from entries
 
 
 def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
@@ -252,7 +336,7 @@ def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
         yield Entry(entry.location, found, entry.problem)
 
 
-def parse_record(record: Any) -> Conversation:
+def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
     """The conversation in a decoded JSON value. Its messages have a shape that a node takes; their
     sizes and the settings are checked by the node. Raises `InvalidRecord`."""
     if not isinstance(record, dict):
@@ -263,7 +347,7 @@ def parse_record(record: Any) -> Conversation:
         elif "chat_messages" in record:
             conversation = _from_app(record, chat_exports.read_claude(record))
         else:
-            conversation = _from_messages(record)
+            conversation = _from_messages(record, roles)
     except msgspec.ValidationError as error:
         raise InvalidRecord(f"{error}.") from None
     _check_messages(conversation.messages)
@@ -291,22 +375,25 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
     return Conversation(_context_id(given, record), messages, config, left_out, head_seq=head_seq)
 
 
-def _from_messages(record: dict[str, Any]) -> Conversation:
+def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversation:
     name = next((name for name in _MESSAGE_LISTS if name in record), None)
     if name is None:
         raise InvalidRecord(
             f"It has no `messages`, but {', '.join(list(record)[:8]) or 'nothing'}."
         )
     others = {key: value for key, value in record.items() if value is not None}
-    given, messages = others.pop("id", None), others.pop(name, None)
+    given = others.pop("id" if "id" in others else column(others, CHAT_IDS), None)
+    messages = others.pop(name, [])
     if not isinstance(messages, list) or not all(isinstance(message, dict) for message in messages):
         raise InvalidRecord(f"`{name}` must be a list of messages, each an object with a `role`.")
     if not messages and (name != "messages" or given is None):
         return Conversation(_context_id(given, record), [], {}, Counter(["empty conversations"]))
-    if messages and "from" in messages[0]:
-        messages = chat_exports.read_sharegpt(messages).messages
+    reader = RowReader(roles)
+    if messages and _is_sharegpt(messages[0]):
+        messages = reader.from_sharegpt(messages)
     if isinstance(others.get("system"), (str, list)) and (system := others.pop("system")):
         messages = [{"role": "system", "content": system}, *messages]
+    messages = reader.read(messages, others)
     given_seqs = enumerate([0, *(message.get("seq") for message in messages)])
     seqs = {old: new for new, old in given_seqs if type(old) is int}
     messages = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
@@ -324,7 +411,7 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
     context_id = _context_id(given, record)
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
-    left_out = _keep_in_metadata(others, config)
+    left_out = keep_in_metadata(others, config) + reader.left_out
     return Conversation(
         context_id,
         messages,
@@ -334,7 +421,12 @@ def _from_messages(record: dict[str, Any]) -> Conversation:
         named_policy=named,
         head_seq=head_seq,
         is_deleted=is_deleted,
+        notes=reader.notes,
     )
+
+
+def _is_sharegpt(message: dict[str, Any]) -> bool:
+    return "from" in message and ("value" in message or not column(message, TEXTS))
 
 
 def _as_new(message: dict[str, Any], seq: int, seqs: dict[int, int]) -> dict[str, Any]:
@@ -356,18 +448,3 @@ def _context_id(given: Any, record: dict[str, Any]) -> str:
         return str(given)
     content = msgspec.json.encode(record if given is None else given)
     return "chat-" + blake2b(content, digest_size=10).hexdigest()
-
-
-def _keep_in_metadata(fields: dict[str, Any], config: dict[str, Any]) -> Counter[str]:
-    """Add the fields that are no settings to the metadata. Returns those that do not fit."""
-    left_out: Counter[str] = Counter()
-    for name, value in fields.items():
-        metadata = config.get("metadata", {})
-        if not isinstance(metadata, dict):
-            raise InvalidRecord("`metadata` must be an object.")
-        metadata = {name: value, **metadata}
-        if len(msgspec.json.encode(metadata)) > _LIMITS.metadata_bytes_max:
-            left_out[f"fields {name!r} that are too large for metadata"] += 1
-        else:
-            config["metadata"] = metadata
-    return left_out

@@ -57,6 +57,8 @@ class ImportReport:
     failed: int = 0
     left_out: Counter[str] = field(default_factory=Counter)
     """What the file has and the contexts do not, counted by a plural noun."""
+    notes: Counter[str] = field(default_factory=Counter)
+    """How the file was interpreted, counted by a plural noun."""
 
 
 class ImportFailed(Exception):
@@ -89,22 +91,15 @@ class Importer:
                 entry.conversation, id=self._options.prefix + entry.conversation.id
             )
             self.report.left_out += conversation.left_out
+            self.report.notes += conversation.notes
             if conversation.left_out and not conversation.messages:
                 return
             async with self._locks.setdefault(conversation.id, asyncio.Lock()):
                 await self._conversation(conversation)
             self.report.contexts += 1
         except (ImportFailed, PolicyMissing, *REQUEST_ERRORS) as failure:
-            self._failed(entry, reason(failure))
+            _failed(self.report, self._progress, entry, reason(failure))
         self._progress.reached(file.position, self._figures())
-
-    def _failed(self, entry: Entry, problem: str) -> None:
-        self.report.failed += 1
-        if self.report.failed <= PROBLEMS_SHOWN_MAX:
-            named = f" ({entry.conversation.id})" if entry.conversation is not None else ""
-            self._progress.say(f"{entry.location}{named}: {problem}")
-        elif self.report.failed == PROBLEMS_SHOWN_MAX + 1:
-            self._progress.say("further failures are counted, but not shown")
 
     def _figures(self) -> str:
         report = self.report
@@ -205,6 +200,31 @@ class Importer:
             position = f"messages {first + 1} to {last}" if len(bodies) > 1 else f"message {last}"
             raise ImportFailed(f"{position}: {reason(error)}") from error
         self.report.appended += len(bodies)
+
+
+async def dry_run(file: ConversationFile, progress: ProgressBar) -> ImportReport:
+    """The report of an import into an empty store. It asks no node, so sizes and settings are not
+    checked."""
+    report = ImportReport()
+    async for entry in _entries(file):
+        if (conversation := entry.conversation) is None:
+            _failed(report, progress, entry, entry.problem)
+            continue
+        report.left_out += conversation.left_out
+        report.notes += conversation.notes
+        report.contexts += bool(conversation.messages or not conversation.left_out)
+        report.appended += len(conversation.messages)
+        progress.reached(file.position, f"{report.contexts:,} contexts")
+    return report
+
+
+def _failed(report: ImportReport, progress: ProgressBar, entry: Entry, problem: str) -> None:
+    report.failed += 1
+    if report.failed <= PROBLEMS_SHOWN_MAX:
+        named = f" ({entry.conversation.id})" if entry.conversation is not None else ""
+        progress.say(f"{entry.location}{named}: {problem}")
+    elif report.failed == PROBLEMS_SHOWN_MAX + 1:
+        progress.say("further failures are counted, but not shown")
 
 
 async def _entries(file: ConversationFile) -> AsyncIterator[Entry]:

@@ -1,0 +1,242 @@
+"""Makes messages of the rows of a table, whose columns have the names that an app gave them.
+
+A node sends the fields of a message that it does not know to the model, because providers add new
+ones. In a file they are more often columns, such as an IP address. So an import keeps only the
+fields of the message's format, and moves all others to its metadata.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from context_node.config.settings import HttpLimits
+from context_node.formats import PARTS, FormatError, recognise
+from context_node.formats.chat_exports import read_sharegpt, timestamp
+from context_node.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
+from context_node.formats.turns import message_members
+from context_node.http.schema.bodies import MessageBody
+from context_node.messages.shapes import object_or_empty
+
+# The names of columns, the best first. Case and underscores do not count, so `chatId` is `chat_id`.
+CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
+TIMES = (
+    *("inserted_at", "created_at", "sent_at", "timestamp", "created", "created_on"),
+    *("create_time", "datetime", "time", "date", "ts"),
+)
+SPEAKERS = (
+    *("role", "message_role", "sender_role", "author_role", "sender_type", "author_type"),
+    *("sender", "author", "speaker", "from"),
+)
+TEXTS = ("content", "message_content", "text", "message", "message_text", "body")
+
+ROLES = {
+    **{role: role for role in ("user", "assistant", "system", "developer", "tool", "function")},
+    **dict.fromkeys(("human", "customer"), "user"),
+    **dict.fromkeys(("bot", "chatbot", "ai", "model", "gpt", "chatgpt", "agent"), "assistant"),
+}
+
+_OWN = frozenset(MessageBody.__struct_fields__)
+_COMMON = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
+
+_WHOLE_MESSAGES = ("message", "message_data")
+"""The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
+_ZONE = re.compile(r":.*[Z+-]|UTC$")
+_METADATA_BYTES_MAX = HttpLimits().metadata_bytes_max
+
+
+class InvalidRecord(Exception):
+    """A value is no conversation. The message says why."""
+
+
+class RowReader:
+    """Reads the messages of one conversation, in order. `roles` adds lowercase names to `ROLES`."""
+
+    def __init__(self, roles: Mapping[str, str]) -> None:
+        self.notes: Counter[str] = Counter()
+        """How messages were interpreted, counted by a plural noun."""
+        self.left_out: Counter[str] = Counter()
+        self._roles = {**ROLES, **roles}
+
+    def read(self, rows: list[dict[str, Any]], chat: Mapping[str, Any]) -> list[dict[str, Any]]:
+        """The messages for an append. One without a time has that of the message before it, or of
+        its `chat`. Raises `InvalidRecord`."""
+        messages = []
+        times: list[str] = []
+        for number, row in enumerate(rows, 1):
+            if {"seq", "parts"} <= row.keys() <= _OWN:  # from an export
+                messages.append(row)
+                continue
+            try:
+                messages.append(self._message(row))
+            except (InvalidRecord, FormatError) as error:
+                raise InvalidRecord(f"Message {number}: {error}") from None
+            times += filter(None, [messages[-1].get("inserted_at")])
+        last = _timestamp(chat.get(column(chat, TIMES))) or next(iter(times), None)
+        for number, message in enumerate(messages):
+            if "inserted_at" in message:
+                last = message["inserted_at"]
+            elif last:
+                self.notes["Messages without a time, dated like the one before or their chat"] += 1
+                messages[number] = {**message, "inserted_at": last}
+            else:
+                self.notes["Messages without a time, dated now"] += 1
+        if times != sorted(times):
+            self.notes["Conversations whose times go backwards, kept in the file's order"] += 1
+        return messages
+
+    def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Messages of ShareGPT as rows for `read`. Its speakers may be the people of a story."""
+        roles = [self._roles.get(str(row.get("from")).lower()) for row in rows]
+        pairs = zip(rows, roles, strict=True)
+        rows = [{**row, "from": role} if role else row for row, role in pairs]
+        messages = read_sharegpt(rows).messages
+        for message in messages:
+            if "name" in object_or_empty(message.get("metadata")):
+                self.notes["Unknown speakers, read as the user (see --role)"] += 1
+        return messages
+
+    def _message(self, given: dict[str, Any]) -> dict[str, Any]:
+        row, others = _without_nulls(given), {}
+        time = self._take_time(row)
+        name = column(row, _WHOLE_MESSAGES)
+        whole = row.get(name)
+        if not column(row, SPEAKERS):  # With a role, JSON in a text is what somebody wrote.
+            whole = _decoded(whole)
+        if isinstance(whole, dict) and _format(whole):
+            del row[name]
+            row, others = _without_nulls(whole), row
+            time = time or self._take_time(row)
+        self._take_role(row)
+        if "role" in row:
+            if "parts" not in row:
+                self._rename(row, column(row, TEXTS), "content")
+            if row.keys() & {"content", "parts"} and row.get("type", "message") != "message":
+                others["type"] = row.pop("type")  # a column, which would decide the format
+        for name in CALL_FIELDS:
+            self._rename(row, column(row, [name]), name)
+        row |= {name: _decoded(row[name]) for name in STRUCTURED_FIELDS if name in row}
+        if type(row.get("id")) is int:
+            row["id"] = str(row["id"])
+        return self._with_metadata(row, others) | time
+
+    def _take_time(self, row: dict[str, Any]) -> dict[str, str]:
+        if not (name := column(row, TIMES)):
+            return {}
+        given = row.pop(name)
+        if (time := _timestamp(given)) is None:
+            raise InvalidRecord(
+                f"`{name}` is {given!r:.40}, which is no time. Write it like 2024-05-01T12:00:00Z"
+                " or as Unix seconds or milliseconds, or rename the field."
+            )
+        if name != "inserted_at":
+            self.notes[f"Fields {name!r} read as the time"] += 1
+        if isinstance(given, str) and "-" in given and not _ZONE.search(given):
+            self.notes["Times without a zone, read as UTC"] += 1
+        if datetime.fromisoformat(time) > datetime.now(UTC):
+            self.notes["Times in the future, replaced by now"] += 1
+        return {"inserted_at": time}
+
+    def _take_role(self, row: dict[str, Any]) -> None:
+        """A column `sender` may have a person's name, and `type` the role."""
+        name = column(row, ["role"])
+        if not name:
+            known = {key: 1 for key in row if str(row[key]).lower() in self._roles}
+            name = column(known, (*SPEAKERS, "message_type", "type")) or column(row, SPEAKERS)
+        if not name or (name == "type" and _format(row) == "langchain"):
+            return
+        given = row[name]
+        if (role := self._roles.get(str(given).lower())) is None:
+            raise InvalidRecord(
+                f"The role {given!r:.40} in `{name}` is unknown. Say what it is, such as with"
+                f" --role '{given!s:.40}=assistant'."
+            )
+        self._rename(row, name, "role")
+        if _format(row) == "gemini" and role == "assistant":
+            role = "model"
+        if role != given:
+            self.notes[f"Roles {given!r} read as {role}"] += 1
+        row["role"] = role
+
+    def _rename(self, row: dict[str, Any], old: str, new: str) -> None:
+        if old and old != new:
+            self.notes[f"Fields {old!r} read as the {new}"] += 1
+            row[new] = row.pop(old)
+
+    def _with_metadata(self, row: dict[str, Any], others: dict[str, Any]) -> dict[str, Any]:
+        """The message with `others`, and the fields that its format lacks, in its metadata."""
+        format = recognise(row)
+        # With an id, a message in the store's own shape looks like one of the AI SDK.
+        known = (_OWN if format in (PARTS, "ai-sdk") else _COMMON) | format_fields(row, format)
+        message = {name: value for name, value in row.items() if name in known}
+        others |= {name: row[name] for name in row if name not in known and row[name] is not None}
+        if not isinstance(message.get("metadata", {}), dict):
+            others["metadata"] = message.pop("metadata")
+        if others:
+            members = message_members(message)
+            members["metadata"] = dict(members.get("metadata") or {})
+            self.left_out += keep_in_metadata(others, members)
+            kept = others.keys() & members["metadata"].keys()
+            self.notes.update(f"Fields {name!r} kept as metadata" for name in sorted(kept))
+        return message
+
+
+def column(row: Mapping[str, Any], names: Iterable[str]) -> str:
+    """The row's spelling of the first of these names that it has a value for; empty if none."""
+    spellings = {_folded(name): name for name, value in row.items() if value is not None}
+    return next((spellings[name] for name in map(_folded, names) if name in spellings), "")
+
+
+def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[str]:
+    """Add fields to the metadata of a message or a context. Returns those that do not fit."""
+    left_out: Counter[str] = Counter()
+    for name, value in fields.items():
+        metadata = owner.get("metadata", {})
+        if not isinstance(metadata, dict):
+            raise InvalidRecord("`metadata` must be an object.")
+        metadata = {name: value, **metadata}
+        if metadata[name] != value:
+            left_out[f"fields {name!r} that the metadata has with another value"] += 1
+        elif len(msgspec.json.encode(metadata)) > _METADATA_BYTES_MAX:
+            left_out[f"fields {name!r} that are too large for metadata"] += 1
+        else:
+            owner["metadata"] = metadata
+    return left_out
+
+
+@lru_cache(1024)
+def _folded(name: str) -> str:
+    return name.lower().replace("_", "")
+
+
+def _without_nulls(row: dict[str, Any]) -> dict[str, Any]:
+    """A message with calls keeps its `content` of null, as OpenAI writes it."""
+    return {name: value for name, value in row.items() if value is not None or name == "content"}
+
+
+def _decoded(value: Any) -> Any:
+    """The value of a text column that holds JSON. Any other value as it is."""
+    if isinstance(value, str):
+        with suppress(msgspec.DecodeError, RecursionError):
+            return msgspec.json.decode(value)
+    return value
+
+
+def _format(message: dict[str, Any]) -> str:
+    try:
+        return recognise(message)
+    except FormatError:
+        return ""
+
+
+def _timestamp(value: Any) -> str | None:
+    """A number below 1e8, which is 1973, is rather a duration or a date such as 20240501."""
+    if isinstance(value, str):
+        value = _decoded(value.removesuffix("UTC").strip())
+    is_time = isinstance(value, str) or (type(value) in (int, float) and value >= 1e8)
+    return timestamp(value) if is_time else None
