@@ -1,0 +1,123 @@
+"""The quick start's commands bring a Postgres table into a node, with the real psql.
+
+The table has the conversations of the file `$TEST_CONVERSATIONS`, or those of the small sample.
+"""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from itertools import zip_longest
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from context_node.formats import as_it_came
+from support.archive.postgres import postgres_server, programs
+from support.formats.datasets import ROOT, SAMPLE, read_conversations
+from support.nodes.cluster_calls import send
+from support.nodes.contextstore_process import (
+    COMMAND,
+    RunningNode,
+    clean_environment,
+    run_command,
+    running_node,
+)
+
+ESCAPES = {"id": "escapes", "messages": [{"role": "user", "content": 'C:\\new\t"ü",\r\n\\.\n🙂'}]}
+CHATS = [*read_conversations(Path(os.environ.get("TEST_CONVERSATIONS") or SAMPLE)), ESCAPES]
+IP = "203.0.113.77"
+
+ROWS_COMMANDS, CHATS_COMMANDS = re.findall(
+    r"```sh\n(psql .*?)```", (ROOT / "docs/using/quickstart.md").read_text("utf-8"), re.DOTALL
+)
+CSV_COMMANDS = """
+psql "$DATABASE_URL" -Xc "\\copy (SELECT * FROM messages ORDER BY id) TO rows.csv CSV HEADER"
+.venv/bin/contextstore import rows.csv
+"""
+
+TABLES = """
+CREATE TABLE messages (id bigint PRIMARY KEY, chat_id text, role text, content text,
+    tool_calls jsonb, tool_call_id text, name text, ip inet, created_at timestamptz);
+INSERT INTO messages SELECT * FROM jsonb_populate_recordset(NULL::messages, $rows$%s$rows$);
+CREATE TABLE chats AS SELECT DISTINCT chat_id AS id, 42 AS user_id FROM messages;
+"""
+
+
+def time_of(position: int) -> datetime:
+    return datetime(2024, 3, 31, 0, 59, tzinfo=UTC) + position * timedelta(seconds=7.001)
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[str]:
+    """The URL of a database whose chats took place at once, so that their rows are interleaved."""
+    rows: list[dict[str, Any]] = []
+    for position, messages in enumerate(zip_longest(*(chat["messages"] for chat in CHATS))):
+        for chat, message in zip(CHATS, messages, strict=True):
+            if message:
+                row = {**message, "id": len(rows), "chat_id": chat["id"], "ip": IP}
+                role = message["role"].replace("assistant", "bot")
+                rows.append({**row, "role": role, "created_at": time_of(position).isoformat()})
+    with postgres_server("fsync=off", "timezone=CET-1CEST,M3.5.0,M10.5.0/3") as server:
+        psql = [programs() / "psql", server.dsn, "-Xq", "-v", "ON_ERROR_STOP=1"]
+        subprocess.run(psql, input=(TABLES % json.dumps(rows[::-1])).encode(), check=True)
+        yield server.dsn
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[RunningNode]:
+    with running_node(tmp_path / "data", "--shards", "2") as running:
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("commands", "selector"),
+    [
+        pytest.param(ROWS_COMMANDS, [], id="rows"),
+        pytest.param(CHATS_COMMANDS, ["--where", "user_id=42"], id="chats", marks=pytest.mark.slow),
+        pytest.param(CSV_COMMANDS, [], id="csv", marks=pytest.mark.slow),
+    ],
+)
+def test_a_table_comes_in_and_goes_out_equal_with_its_times(
+    commands: str, selector: list[str], database: str, node: RunningNode, tmp_path: Path
+) -> None:
+    path = f"{programs()}{os.pathsep}{os.environ['PATH']}"
+    done = subprocess.run(
+        ["bash", "-ec", commands.replace(".venv/bin/contextstore", shlex.join(COMMAND))],
+        cwd=tmp_path,
+        env=clean_environment(DATABASE_URL=database, CONTEXTSTORE_URL=node.url, PATH=path),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert done.returncode == 0, done.stderr
+    count = sum(len(chat["messages"]) for chat in CHATS)
+    assert f"Imported {len(CHATS)} contexts: {count:,} messages appended" in done.stdout
+    assert f"Fields 'ip' kept as metadata: {count:,}" in done.stderr
+    lines = run_command("export", *selector, "--url", node.url).stdout.splitlines()
+    exported = {line["id"]: line["messages"] for line in map(json.loads, lines)}
+    for chat in CHATS:
+        pairs = zip(exported[chat["id"]], chat["messages"], strict=True)
+        for position, (stored, given) in enumerate(pairs):
+            assert in_openai_format(stored) == without_blanks(given)
+            assert datetime.fromisoformat(stored["inserted_at"]) == time_of(position)
+            assert stored["metadata"] == {"ip": IP}
+        window = send(f"{node.url}/v1/contexts/{chat['id']}/context?format=openai")
+        assert window["messages"] and IP not in json.dumps(window)
+
+
+def in_openai_format(stored: dict[str, Any]) -> dict[str, Any]:
+    if "source" not in stored:
+        (part,) = stored["parts"]
+        return without_blanks({"role": stored["role"], "content": part["text"]})
+    return without_blanks(as_it_came(stored) | {"id": None, "metadata": None})
+
+
+def without_blanks(message: dict[str, Any]) -> dict[str, Any]:
+    """A table has no absent fields, and CSV has an empty text in place of NULL."""
+    return {name: value for name, value in message.items() if value}
