@@ -188,8 +188,8 @@ async def export_command(
     --prefix and --where select all of one user, as `erase` does: also deleted contexts and forks.
     Without them, the export has all active contexts.
 
-    An export is no backup: after an import, pins, summaries, past windows and times are gone.
-    `contextstore backup` keeps them.
+    An import keeps the messages with their times and branches. But an export is no backup: pins,
+    summaries and past windows are gone. `contextstore backup` keeps them.
 
     Examples:
 
