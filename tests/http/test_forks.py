@@ -1,6 +1,8 @@
 """Forks over HTTP, from a real node."""
 
 import asyncio
+import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +17,10 @@ from context_node.service.transfer import forks
 from support.disks.stored_text import packed_rows
 from support.nodes.node_service import node_api, text
 from support.nodes.running_nodes import SHARDS, append, history, life, list_ids
-from support.nodes.served_nodes import served
+from support.nodes.served_nodes import Served, served
 
 ELSEWHERE = next(one for one in "abcdef" if shard_for(one, SHARDS) != shard_for("c1", SHARDS))
+TOOL = {"name": "find", "input_schema": {"type": "object"}}
 
 
 async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) -> None:
@@ -87,6 +90,79 @@ async def test_a_fork_has_nothing_of_what_was_edited_away(tmp_path: Path) -> Non
         assert b"secret" not in (await one.api.get(f"/v1{fork}/export")).body
         rewrites = [each.store.query("SELECT record FROM rewrites") for each in one.node.replicas]
         assert "secret" not in repr(rewrites)
+
+
+async def think(one: Served, context_id: str, *turns: int) -> None:
+    """Append questions, and Claude's answers with thinking."""
+    for turn in turns:
+        thinking = {"type": "thinking", "thinking": "Hm.", "signature": f"signed-{turn}"}
+        answer = {"role": "assistant", "content": [thinking, {"type": "text", "text": "Yes."}]}
+        for message in ({"role": "user", "content": f"Is it {turn}?"}, answer):
+            path = f"/contexts/{context_id}/messages?format=anthropic"
+            await one.ask("POST", path, {"message": message})
+
+
+async def for_claude(one: Served, context_id: str) -> str:
+    """The JSON of what Claude gets."""
+    window = await one.ask("GET", f"/contexts/{context_id}/context?format=anthropic")
+    return json.dumps([window.get(name) for name in ("tools", "system", "messages")])
+
+
+def signed(request: str) -> list[int]:
+    """The turns whose thinking a request has."""
+    return [*map(int, re.findall(r"signed-(\d+)", request))]
+
+
+@pytest.mark.parametrize("preamble", [{}, {"instructions": "Be brief.", "tools": [TOOL]}])
+async def test_a_fork_begins_with_the_bytes_that_claude_got_from_its_source(
+    tmp_path: Path, preamble: dict[str, Any]
+) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("c1", **preamble)
+        await think(one, "c1", 1, 2)
+        earlier = await for_claude(one, "c1")
+        await think(one, "c1", 3)
+        fork = await one.fork("c1")
+
+        assert signed(earlier) == [1, 2]
+        assert await for_claude(one, fork) == await for_claude(one, "c1")
+        for source in ("c1", fork):
+            assert await for_claude(one, await one.fork(source, seq=4)) == earlier
+        await think(one, fork, 4)
+        assert signed(await for_claude(one, fork)) == [1, 2, 3, 4]
+
+
+async def test_a_fork_leaves_out_only_the_thinking_that_claude_would_refuse(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("c1")
+        await think(one, "c1", 1, 2, 3)
+        await one.ask("PUT", "/contexts/c1/messages/3/hidden")
+        await think(one, "c1", 4)
+        assert signed(await for_claude(one, "c1")) == [1, 4]
+        assert await for_claude(one, await one.fork("c1")) == await for_claude(one, "c1")
+
+        # The fork's own messages get the seqs 7 and 8, whose thinking the source has lost.
+        await one.ask("PUT", "/contexts/c1/branch", {"head": 6})
+        await one.ask("PUT", "/contexts/c1/messages/5/hidden")
+        await think(one, fork := await one.fork("c1"), 5)
+        assert signed(await for_claude(one, fork)) == [1, 5]
+
+        await one.ask("PUT", "/contexts/c1", {"instructions": "Be brief."})
+        assert signed(await for_claude(one, await one.fork("c1", seq=2))) == []
+
+
+async def test_a_fork_has_no_thinking_from_before_the_instructions_of_its_policy(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path) as one:
+        await one.ask("PUT", "/policies/p", {"strategy": "manual"})
+        await one.chat("c1", policy={"ref": "p"})
+        await think(one, "c1", 1)
+        await one.ask("PUT", "/policies/p", {"strategy": "manual", "instructions": "Be brief."})
+
+        request = await for_claude(one, await one.fork("c1"))
+
+        assert (request, signed(request)) == (await for_claude(one, "c1"), [])
 
 
 @pytest.mark.parametrize("before", ["load_rows", "finish_load"])

@@ -252,6 +252,20 @@ async def test_h8_no_fork_backup_or_file_keeps_a_quote(tmp_path: Path) -> None:
         assert files and not [path for path in files if b"zq4711" in path.read_bytes()]
 
 
+async def test_a_fork_lacks_the_thinking_that_followed_a_quote(tmp_path: Path) -> None:
+    thinking = {"type": "thinking", "thinking": "Hm.", "signature": "signed"}
+    answer = {"role": "assistant", "content": [thinking, {"type": "text", "text": "That one."}]}
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET)
+        await chats.open("new", QUESTION, recall=RECALL)
+        await chats.call("POST", "new/messages?format=anthropic", {"message": answer})
+
+        fork = (await chats.call("POST", "new/fork", {}))["id"]
+
+        assert "signed" in str(await chats.call("GET", "new/context?format=anthropic"))
+        assert "signed" not in str(await chats.call("GET", f"{fork}/context?format=anthropic"))
+
+
 async def test_h8_an_erasure_between_the_search_and_the_append_wins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -171,7 +171,6 @@ def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version
         if item.kind == LIVE and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
     outcome = compact(context.window, state.plan(context, rules))
-    context.window.extents = None
     state.note_rewrite(context, outcome, "fork", base_version)
 
 

@@ -8,7 +8,7 @@ first slice on, so that an erasure finds and cancels it. After the last slice th
 whether it has had an erasure before that.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -33,6 +33,7 @@ from context_node.contexts.api.requests import Fork
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
 from context_node.contexts.apply.loads import INTERRUPTED, exists
+from context_node.contexts.compaction.explanations import first_change
 from context_node.contexts.shard.branches import fork_lineage
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import KeyUse, StoredMessage, key_use
@@ -54,6 +55,7 @@ from context_node.contexts.shard.sharing import Sharing
 from context_node.contexts.window.extents import Extent, WithBody, without_shared
 from context_node.contexts.window.preambles import Preamble, encode_preamble
 from context_node.messages.parts import encode_json
+from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.replication.shards import shard_for
@@ -87,6 +89,7 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     point: ForkPoint
     meta: ContextMeta
     extents: list[Extent]
+    rewrites: tuple[Rewrite, ...]
     base_version: int
     """As in `NewHead`."""
     preamble: Preamble
@@ -162,8 +165,8 @@ class Forks(Operations):
             raise Stale(INTERRUPTED) from None
         await self.fork_messages(source_id, plan.point, plan.point.seq + 1)  # checks the source
         preamble = encode_preamble(plan.preamble) if plan.preamble else b""
-        end = copy.end(fork_id, meta, new_window(plan.extents, meta.version), preamble)
-        return parts, Completion(end, plan.patched)
+        window = replace(new_window(plan.extents, meta.version), rewrites=plan.rewrites)
+        return parts, Completion(copy.end(fork_id, meta, window, preamble), plan.patched)
 
     async def _batches(
         self, source_id: str, plan: ForkPlan, copy: ContextCopy
@@ -212,12 +215,18 @@ class Forks(Operations):
         if seq == old.last_seq == old.head_seq:
             extents = [*map(replace, without_shared(source.window_extents(), 0)[0])]
             base_version, prompt_seq = version, old.history.prompt_seq
+            rewrites, changed_seq = source.window.rewrites, None
+            if old.window.preamble.version is None:  # Its policy has a new one.
+                changed_seq = 0
+            elif old.sharing.received_seq:
+                changed_seq = first_change(source.window_extents(), extents)
         else:
             if seq < old.last_seq:
                 version = await past.version_at_message(seq)
             window = await past.at_message(old, seq)
             extents = await self.loader.counted_extents(source, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
+            rewrites, changed_seq = window.rewrites, window.changed_seq
         await replica.stored()
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
@@ -231,6 +240,7 @@ class Forks(Operations):
             point=point,
             meta=meta,
             extents=_with_own_summaries(extents, lacks_from, meta.version),
+            rewrites=_own_rewrites(rewrites, changed_seq, meta),
             base_version=base_version,
             preamble=preamble,
             patched=tuple(patched_rows(replica, source, 1, seq).values()),
@@ -334,6 +344,19 @@ def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: i
     if window.preamble.version is None or window.preamble.version >= version:
         window.preamble = replace(window.preamble, version=version)
     return meta
+
+
+def _own_rewrites(
+    rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
+) -> tuple[Rewrite, ...]:
+    """The rewrites of a fork's first window: those of the source's, and one from `changed_seq` on.
+    None reaches the later messages of the fork, whose seqs the source may have used too."""
+    if changed_seq is not None:
+        rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
+    return tuple(
+        Rewrite(first_seq, min(last_seq, meta.last_seq), min(version, meta.version))
+        for first_seq, last_seq, version in rewrites
+    )
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
