@@ -165,6 +165,56 @@ async def test_a_fork_has_no_thinking_from_before_the_instructions_of_its_policy
         assert (request, signed(request)) == (await for_claude(one, "c1"), [])
 
 
+@pytest.mark.parametrize("body", [{}, {"seq": 12}, {"seq": 11}], ids=str)
+@pytest.mark.parametrize("open_seq", [2, 11, 12])
+async def test_a_message_whose_writer_has_died_does_not_end_a_fork(
+    tmp_path: Path, body: dict[str, int], open_seq: int
+) -> None:
+    async with served(tmp_path) as one:
+        for seq in range(1, 13):
+            message = {**text(f"Text {seq}"), "id": f"m{seq}", "open": seq == open_seq}
+            await one.ask("POST", "/contexts/c1/messages?create=true", {"message": message})
+
+        fork = await one.fork("c1", **body)
+
+        messages = (await one.ask("GET", "/contexts/c1/messages"))["messages"]
+        assert len(messages) == 12
+        for read in ("messages", "context"):
+            copied = (await one.ask("GET", f"/contexts/{fork}/{read}"))["messages"]
+            assert copied == messages[: body.get("seq")]
+
+
+@pytest.mark.parametrize("seq", [2, 3])
+async def test_a_fork_has_a_streaming_message_as_it_was_when_its_window_was_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seq: int
+) -> None:
+    """The message grows after the window was read, and before the history is."""
+
+    def saved(content: str) -> Any:
+        return {"message": {"id": "a", "role": "assistant", "content": content, "open": True}}
+
+    async with served(tmp_path) as one:
+        await one.chat("c1", "Where is it?")
+        await one.ask("POST", "/contexts/c1/messages", saved("It is"))
+        await one.chat("c1", "Well?")
+        messages = (await one.ask("GET", "/contexts/c1/context"))["messages"]
+        read = one.node.service.forks.fork_messages
+
+        async def grow_first(*arguments: Any) -> Any:
+            monkeypatch.undo()
+            await one.ask("POST", "/contexts/c1/messages", saved("It is on its way."))
+            return await read(*arguments)
+
+        monkeypatch.setattr(one.node.service.forks, "fork_messages", grow_first)
+        fork = f"/contexts/{await one.fork('c1', seq=seq)}"
+
+        for path in ("messages", "context"):
+            assert (await one.ask("GET", f"{fork}/{path}"))["messages"] == messages[:seq]
+        assert (
+            await one.api.call("POST", f"/v1{fork}/messages", saved("It is late."))
+        ).status == 409
+
+
 @pytest.mark.parametrize("before", ["load_rows", "finish_load"])
 @pytest.mark.parametrize("is_purge", [False, True])
 async def test_h8_an_erasure_during_the_copy_reaches_the_fork(

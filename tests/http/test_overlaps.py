@@ -102,7 +102,7 @@ async def test_s1_a_message_behind_newer_ones_is_sealed_in_the_end(tmp_path: Pat
         one.clock.now_ms += 2 * OPEN_MS  # The newest message does not time out.
         await save(one, message("a1", "more", open=True))
         await save(one, message("q1"))
-        assert (await one.ask("POST", f"{CHAT}/fork", {}))["last_seq"] == 0
+        await save(one, message("a1", "still more", open=True))
 
         if by == "time":
             one.clock.now_ms += OPEN_MS
@@ -110,7 +110,6 @@ async def test_s1_a_message_behind_newer_ones_is_sealed_in_the_end(tmp_path: Pat
             batch = [{"role": "user", "content": "More."}] * FOLLOWERS_MAX
             await one.ask("POST", f"{CHAT}/messages", {"messages": batch})
 
-        assert (await one.ask("POST", f"{CHAT}/fork", {}))["last_seq"] >= 2
         late = {"message": message("a1", "too late")}
         assert (await one.api.call("POST", f"/v1{CHAT}/messages", late)).status == 409
 

@@ -26,7 +26,6 @@ from context_node.contexts.api.errors import (
     OutcomeUnknown,
     Stale,
     StorageLimitExceeded,
-    Unprocessable,
 )
 from context_node.contexts.api.patched_metadata import PatchedRow
 from context_node.contexts.api.requests import Fork
@@ -34,7 +33,7 @@ from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
 from context_node.contexts.apply.loads import INTERRUPTED, exists
 from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.shard.branches import fork_lineage
+from context_node.contexts.shard.branches import Branch, fork_lineage
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import KeyUse, StoredMessage, key_use
 from context_node.contexts.shard.context import (
@@ -84,7 +83,7 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
-    """All that a fork has besides its messages, files and past windows."""
+    """All that a fork has besides its sealed messages, files and past windows."""
 
     point: ForkPoint
     meta: ContextMeta
@@ -94,6 +93,9 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     """As in `NewHead`."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
+    opened: dict[int, CopiedMessage]
+    """By seq, the source's open messages as the window has them. They may grow during the copy. In
+    the fork they are sealed."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -174,7 +176,8 @@ class Forks(Operations):
         """The rows of a fork, in at least one batch."""
         point, version = plan.point, 0
         while version <= point.version or copy.last_seq < point.seq:
-            messages = await self.fork_messages(source_id, point, copy.last_seq + 1)
+            rows = await self.fork_messages(source_id, point, copy.last_seq + 1)
+            messages = [plan.opened.get(at, row) for at, row in enumerate(rows, copy.last_seq + 1)]
             rewrites = await self.fork_rewrites(source_id, point, version)
             had_all = version > point.version
             version = rewrites[-1][0] + 1 if rewrites else point.version + 1
@@ -209,7 +212,8 @@ class Forks(Operations):
         """The record of a fork, with the window that the source had at the fork's message."""
         replica, source = await find_with_memory(self.shards, source_id)
         old = replica.machine.live_meta(source).copy()
-        seq = _checked_seq(old, request.seq, self.now_ms())
+        seq = old.head_seq if request.seq is None else request.seq
+        check_seq(old, seq, 0)
         past = PastWindows(self.loader.histories, replica, source)
         preamble, version = source.preamble, old.version
         if seq == old.last_seq == old.head_seq:
@@ -227,8 +231,10 @@ class Forks(Operations):
             extents = await self.loader.counted_extents(source, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq = window.rewrites, window.changed_seq
-        await replica.stored()
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
+        source = _unchanged(replica, source_id, point)
+        opened = _open_messages(replica, source, old, old.tree.branch(seq))
+        await replica.stored()
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(source_id, old, point, prompt_seq)
         meta.rows.preamble_revision = int(bool(preamble))
@@ -244,6 +250,7 @@ class Forks(Operations):
             base_version=base_version,
             preamble=preamble,
             patched=tuple(patched_rows(replica, source, 1, seq).values()),
+            opened=opened,
         )
 
     @read(On.SHARD_REPLICA)
@@ -304,23 +311,20 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
     return source
 
 
-def _checked_seq(meta: ContextMeta, seq: int | None, now_ms: int) -> int:
-    """The last message of a fork; by default the newest of the active branch before which all are
-    complete."""
-    if seq is not None:
-        check_seq(meta, seq, 0)
-    branch = meta.branch if seq is None else meta.tree.branch(seq)
-    growing = (each.seq for each in meta.opened if not each.has_timed_out(meta.last_seq, now_ms))
-    if (first := next((at for at in growing if at in branch), None)) is None:
-        return branch.head
-    parent = meta.tree.parent(first)
-    if seq is not None:
-        raise Unprocessable(
-            f"Message {first} may still grow; fork at {parent}, or when it is complete.",
-            field="seq",
-            nearest=parent,
-        )
-    return parent
+def _open_messages(
+    replica: Replica, source: Context, old: ContextMeta, branch: Branch
+) -> dict[int, CopiedMessage]:
+    """By seq, the messages of a branch that were open when the source had the record `old`. Raises
+    `Stale` if one has been saved since."""
+    found = {}
+    for then in (each for each in old.opened if each.seq in branch):
+        now = source.meta.open_message(then.seq)
+        if now is None or now.revision != then.revision:
+            raise Stale("A message of the source was just saved.")
+        _, body, info = source.recent_row(then.seq)
+        id_row = id_rows(source, [then.id], replica.store).get(then.id)
+        found[then.seq] = CopiedMessage(body, info, id_row)
+    return found
 
 
 def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
