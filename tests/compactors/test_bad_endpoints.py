@@ -204,7 +204,7 @@ async def test_a_wrong_key_does_not_pause_others_with_the_same_endpoint(
         compacting_node(tmp_path) as node,
     ):
         config = {"endpoint": model.url, "model": "m"}
-        await node.policy("summarize", {**config, "key": "missing"}, "wrong")
+        await node.policy("summarize", {**config, "key": "missing"}, "wrong?check_key=false")
         await node.policy("summarize", config, "right")
         for number in range(5):
             await node.context(f"c{number}", policy="wrong")

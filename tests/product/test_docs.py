@@ -84,7 +84,9 @@ def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path:
 def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:
     policies = [json.loads(block) for block in blocks(page("using/policies.md"), "json")]
     assert len(policies) >= 8
-    with running_node(tmp_path / "data", "--shards", "2") as node:
+    (tmp_path / "openai").write_text("sk-a-key")
+    settings = "--shards", "2", "--compactor-keys-dir", str(tmp_path)
+    with running_node(tmp_path / "data", *settings) as node:
         for body in policies:
             assert send(f"{node.url}/v1/contexts/chat-1", "PUT", body)["policy"] == body["policy"]
         run_examples(blocks(page("using/policies.md"), "sh"), node, tmp_path)

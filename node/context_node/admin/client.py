@@ -136,8 +136,9 @@ class AdminClient:
         return self._parse(_PoliciesResponse, await self._request("GET", "/cluster/policies")).nodes
 
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
-        """See `PUT /v1/policies/{name}`."""
-        return await self._request("PUT", f"/policies/{quote(name, safe='')}", body)
+        """See `PUT /v1/policies/{name}`. The nodes do not check the policy's key: pods see a
+        changed Secret only after a while, and new contexts need their policy at once."""
+        return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 
     async def list_policies(self) -> Any:
         """See `GET /v1/policies`."""

@@ -136,6 +136,9 @@ class Compactors:
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
         """The contexts in work, with the address that each uses; empty until that is known."""
+        self._paused: dict[Key, str] = {}
+        """Those of them whose configuration is paused, with its last error. Their run fails without
+        a call, so that their windows get the warning."""
         self._served_s: dict[str, float] = {}
         """By tenant, when it last got a slot."""
         self._works_until_s: dict[str, float] = {}
@@ -214,6 +217,9 @@ class Compactors:
             run = await self._runs.begin(key, partial(self._pause_ms, key), is_deferrable=True)
             if run is None:
                 return
+            if key in self._paused:
+                await self._runs.fail(run, self._paused[key], PAUSED_MS)
+                return
             self.counters.running += 1
             try:
                 await self._finish(run)
@@ -230,17 +236,20 @@ class Compactors:
             log_unexpected(logger, "a compaction", error)
         finally:
             del self._busy[key]
+            self._paused.pop(key, None)
             self._runs.due.wake()
 
-    def _pause_ms(self, key: Key, compactor: Compactor) -> int:
+    def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
         """The time until a context may use its compactor. With 0 it has taken a slot."""
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
             if (due := self._runs.due.get(key)) is not None:
                 due.address = address
             return PAUSED_MS
-        if not self.circuits.allows((tenant, repr(compactor)), self._loop.time()):
-            return PAUSED_MS
+        if not self.circuits.allows(config := (tenant, repr(compactor)), self._loop.time()):
+            if shows_error:
+                return PAUSED_MS
+            self._paused[key] = str(self._failing[config].error)
         self._busy[key], self._served_s[tenant] = address, self._loop.time()
         return 0
 

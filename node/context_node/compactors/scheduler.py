@@ -338,13 +338,14 @@ class Scheduler:
     async def begin(
         self,
         key: Key,
-        pause_ms: Callable[[Compactor], int] = lambda _: 0,
+        pause_ms: Callable[[Compactor, bool], int] = lambda *_: 0,
         *,
         is_deferrable: bool = False,
     ) -> CompactorRun | None:
         """Reserve the range of a waiting context that must be replaced next. None if there is
         nothing to do now. `pause_ms` returns the time until the compactor may be used; 0 for
-        now. With `is_deferrable` the reservation waits for its `turn`."""
+        now. It also gets whether the context shows an error. With `is_deferrable` the reservation
+        waits for its `turn`."""
         due = self.due.get(key)
         replica = self._shards.held(key[0])
         if due is None or replica is None or not replica.leads:
@@ -431,7 +432,7 @@ class Scheduler:
         key: Key,
         due: Due,
         now_ms: int,
-        pause_ms: Callable[[Compactor], int],
+        pause_ms: Callable[[Compactor, bool], int],
     ) -> tuple[Context, Plan, Compactor] | None:
         """The context with its plan and compactor, if a run may begin now. Otherwise sets the time
         of the next look."""
@@ -444,14 +445,15 @@ class Scheduler:
         if compactor is None or not needs_run(context, plan):
             self.due.drop(key)
             return None
-        next_ms = next_run_ms(context.meta.window.run, now_ms, compactor.runs_per_hour)
+        run = context.meta.window.run
+        next_ms = next_run_ms(run, now_ms, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
         elif replica.machine.is_hidden(context.id, context.meta):
             due.at_ms = now_ms + AGAIN_MS
         elif compactor.is_worker != due.is_for_worker:
             due.is_for_worker, due.at_ms = compactor.is_worker, 0
-        elif pause := pause_ms(compactor):
+        elif pause := pause_ms(compactor, bool(run and run.error)):
             due.at_ms = now_ms + pause
         else:
             return context, plan, compactor

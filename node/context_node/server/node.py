@@ -279,6 +279,7 @@ class Node:
             router=router,
             rules=options.rules,
             defaults=options.defaults,
+            compactor_keys_dir=options.compactors.compactor_keys_dir,
             stream_lag_max=options.stream_lag_messages_max,
             stream_budget=StreamBudget(
                 self.admission, options.limits.admission.in_flight_bytes_max

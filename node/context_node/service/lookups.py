@@ -21,7 +21,7 @@ from context_node.contexts.api.views import (
 )
 from context_node.contexts.apply.checks import check_seq
 from context_node.contexts.compaction.compactors import Run
-from context_node.contexts.compaction.plan import resolve_ratios
+from context_node.contexts.compaction.plan import Plan, resolve_ratios
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.context import (
     STATUSES,
@@ -225,11 +225,26 @@ def context_view(
     )
 
 
-def model_members(config: Config) -> dict[str, Any]:
-    """What a window says about the model of its context."""
+def window_members(meta: ContextMeta, plan: Plan, model: str | None) -> dict[str, Any]:
+    """`model_members`, and the warning while the context's compactor fails."""
+    members, run = model_members(meta.config, model), meta.window.run
+    if plan.strategy.compactor is not None and run is not None and run.error:
+        warning = (
+            f"The policy {meta.config.policy.ref!r} fails to summarize, so old messages leave the"
+            f" window without a summary. {run.error}"
+        )
+        members["warnings"] = [*members.get("warnings", ()), warning]
+    return members
+
+
+def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
+    """What a window says about the model of its context, and about the `model` of the read."""
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
         names = {"model": config.model} if config.model else {}
+    if model and model != names.get("model"):
+        # The window is fitted to this model, so its budget needs no warning.
+        return names | about_model(model, 0)
     return names | about_model(config.model, config.token_budget)
 
 

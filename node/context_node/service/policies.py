@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.metadata import entry_points
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -17,6 +18,8 @@ from msgspec import UNSET
 
 from context_node import tokens
 from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
+from context_node.compactors.calls import HttpCalls, RunError
+from context_node.compactors.replacements import decode_secret
 from context_node.contexts.api.errors import (
     ApiError,
     InvalidPolicy,
@@ -29,7 +32,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView, shown_setting
-from context_node.contexts.compaction.compactors import Compactor, Plugin
+from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
     Defaults,
@@ -64,6 +67,7 @@ class NamedPolicies(Operations):
     that this node leads."""
 
     defaults: Defaults
+    compactor_keys_dir: Path | None
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held from the check of the size of all policies until the new one is applied."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -73,11 +77,14 @@ class NamedPolicies(Operations):
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
         """Create or replace a policy. Returns when every shard that this node leads has it.
 
-        Raises `InvalidPolicy` for an unknown strategy or a wrong config, `TooLarge` above
-        `POLICIES_BYTES_MAX`, and `OutcomeUnknown` if the policy was stored but a shard did not take
-        it.
+        Raises `InvalidPolicy` for an unknown strategy, a wrong config or an unusable key,
+        `TooLarge` above `POLICIES_BYTES_MAX`, and `OutcomeUnknown` if the policy was stored but a
+        shard did not take it.
         """
-        _check_plugin(parse_strategy(request.strategy, request.config).compactor)
+        compactor = parse_strategy(request.strategy, request.config).compactor
+        _check_plugin(compactor)
+        if request.checks_key:
+            _check_key(compactor, self.compactor_keys_dir)
         check_numbers(
             request.token_budget, request.trigger_ratio, request.target_ratio, request.tokenizer
         )
@@ -234,6 +241,21 @@ def _check_plugin(compactor: Compactor | None) -> None:
                 f" {', '.join(names) or 'none'}. Install its package on every node.",
                 field="config.name",
             )
+
+
+def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
+    """Raises `InvalidPolicy` for a key that a run on this node could not use."""
+    if isinstance(compactor, Summarize | Webhook) and compactor.key is not None:
+        try:
+            key = HttpCalls(keys_dir).key(compactor.key)
+            if isinstance(compactor, Webhook):
+                decode_secret(key)
+        except RunError as error:
+            raise InvalidPolicy(
+                f"{error} Give every node the key first, or add ?check_key=false if it will arrive"
+                " later.",
+                field="config.key",
+            ) from None
 
 
 def _view(record: PolicyRecord) -> NamedPolicyView:

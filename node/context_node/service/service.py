@@ -1,6 +1,7 @@
 """Builds the groups of a node's operations, and knows whether the node serves."""
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypedDict
 
 from context_node.admission.streams import StreamBudget
@@ -89,6 +90,7 @@ class Service:
         router: OperationRouter | None,
         rules: Rules,
         defaults: Defaults,
+        compactor_keys_dir: Path | None,
         stream_lag_max: int,
         stream_budget: StreamBudget,
         upload_bytes_per_second: int,
@@ -118,7 +120,9 @@ class Service:
         self.compactions = Compactions(
             **common, writes=self.writes, loader=loader, runs=runs, preparer=preparer
         )
-        self.policies = NamedPolicies(**common, defaults=defaults)
+        self.policies = NamedPolicies(
+            **common, defaults=defaults, compactor_keys_dir=compactor_keys_dir
+        )
         self.windows = WindowReads(
             **common,
             histories=histories,

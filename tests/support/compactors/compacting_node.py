@@ -97,14 +97,14 @@ async def compacting_node(
 ) -> AsyncIterator[CompactingNode]:
     """Run a node until the test ends. A fatal error of the node fails the test."""
     failures: list[BaseException] = []
+    options = CompactorOptions(keys_dir, backoff_s=backoff_s)
     node = Node(
-        NodeOptions(data_dir=data_dir, shards=2),
+        NodeOptions(data_dir=data_dir, shards=2, compactors=options),
         now_ms=now_ms,
         random_bytes=os.urandom,
         on_fatal=failures.append,
     )
     await node.start()
-    options = CompactorOptions(keys_dir, backoff_s=backoff_s)
     compactors = Compactors(
         node.runs,
         node.service.compactions.compact,

@@ -293,3 +293,5 @@ class PutPolicy(msgspec.Struct, frozen=True):
     tools: bytes = b""
     retention: str = ""
     recall: Recall | None = None
+    checks_key: bool = True
+    """Whether the node must be able to read the key that `config` names."""

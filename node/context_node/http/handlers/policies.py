@@ -39,7 +39,7 @@ from context_node.http.responses import MethodNotAllowed
 from context_node.http.routing import ADMIN, HANDLER, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
-from context_node.http.schema.queries import CompactionsQuery
+from context_node.http.schema.queries import CompactionsQuery, PolicyQuery
 from context_node.http.schema.responses import CompactionsResponse, PoliciesResponse
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes
@@ -61,7 +61,9 @@ _decode = msgspec.json.Decoder().decode
 
 
 @routes.add("PUT", POLICY, ADMIN, errors=(409, 422), is_repeated=True)
-async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolicyView:
+async def put_policy(
+    call: Call, name: str, query: PolicyQuery, body: NamedPolicyBody
+) -> NamedPolicyView:
     """Create or replace a policy."""
     check_ratios(body.trigger_ratio, body.target_ratio)
     operation = PutPolicy(
@@ -76,6 +78,7 @@ async def put_policy(call: Call, name: str, body: NamedPolicyBody) -> NamedPolic
         tools=tools_json(body.tools, call.limits),
         retention=valid_retention(body.retention),
         recall=recall_settings(body.recall),
+        checks_key=query.check_key,
     )
     view = await call.service.policies.put_policy(name, operation)
     call.request[DETAILS].target += f" generation={view.generation}"

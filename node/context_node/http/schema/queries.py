@@ -78,6 +78,11 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Recall earlier messages. By default the policy decides."""
 
 
+class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    check_key: bool = True
+    """With `false`, the policy may name a key whose file the nodes do not have yet."""
+
+
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     purge: bool = False
     """Permanently erase the history and the window."""

@@ -31,7 +31,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 import zstandard
-from msgspec import UNSET
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
@@ -42,7 +41,6 @@ from context_node.contexts.window.items import Item
 from context_node.contexts.window.preambles import Preamble
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
-from context_node.service.lookups import about_model
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
 from context_node.tokens.counting import may_block
 from context_node.tokens.media import measure
@@ -115,10 +113,6 @@ class Variant(NamedTuple):
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
         """The metadata as a JSON object, with what the writer's last step says."""
-        if other := self.other_model(metadata):
-            # The window is fitted to this model, so its budget needs no warning.
-            changes = {"warnings": UNSET, **about_model(other, 0)}
-            metadata = msgspec.structs.replace(metadata, **changes)
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]

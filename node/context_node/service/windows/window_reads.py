@@ -61,9 +61,9 @@ from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,
-    model_members,
     require_context,
     window_bytes,
+    window_members,
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
@@ -114,6 +114,8 @@ class WindowView(msgspec.Struct):
     format: str = "parts"
     """Of the read. The cost of the tools may depend on it."""
     has_segments: bool = True
+    model: str | None = None
+    """The real name of the read's model, if it names one."""
 
     def copy(self) -> "WindowView":
         """The view as it is now."""
@@ -130,7 +132,7 @@ class WindowView(msgspec.Struct):
             last_seq=self.last_seq,
             head_seq=self.head_seq,
             tokenizer=self.meta.config.tokenizer,
-            about_model=model_members(self.meta.config),
+            about_model=window_members(self.meta, self.plan, self.model),
             extra_tokens=extra_tokens(self.meta),
             preamble=self.preamble,
             has_segments=self.has_segments,
@@ -455,6 +457,7 @@ class WindowReads(Operations):
         else:
             view = present_view(replica, context, items_max)
         view.format, view.has_segments = request.format, request.has_segments
+        view.model = request.model_family or request.model
         stored = view.preamble.sizes
         sizes = stored.sent_in(view.format)
         is_fitted = budget_tokens is not None or sizes is not stored
