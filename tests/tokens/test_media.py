@@ -230,6 +230,7 @@ def test_inline_text_files_cost_their_text(part: dict[str, object]) -> None:
     [
         ("claude-opus-4-5", 3000),
         ("gpt-5.2", 1500),
+        ("gemini-2.0-flash", 258),
         ("gemini-2.5-pro", 1290),
         ("gemini-3-pro", 1120),
     ],

@@ -6,6 +6,7 @@ Sources, checked against the bills in docs/design/tokens.md:
 - Anthropic: platform.claude.com, "vision" and "pdf-support" (1,500 to 3,000 tokens a page).
 - Google: ai.google.dev/gemini-api/docs, "tokens" and "media-resolution". A page has its highest
   bill in crmne/ruby_llm: on Vertex AI for Gemini 2.5, and in a tool's result for Gemini 3.
+  For Gemini 2.0 it has the figure of "document-processing".
 - Markup is published by none of them. It is fitted to the bills.
 """
 
@@ -151,7 +152,7 @@ _BY_MODEL: Final = {
     "gpt-[5-9]*": replace(_GPT, image=_openai_patches(10_000, 1.2)),
     "claude-[123]* claude-*-4 claude-*-4-[0-6]": _CLAUDE,
     "claude*": replace(_CLAUDE, image=_claude_pixels(2576, 4784), markup=Markup(26, 16, 26)),
-    "gemini-2.0*": replace(_GEMINI, image=_flat(3354)),
+    "gemini-2.0*": replace(_GEMINI, image=_flat(3354), page=258),
     "gemini-[12]*": _GEMINI,
     "gemini*": replace(_GEMINI, image=_flat(1120), page=1120, video_per_s=102, signed_calls=True),
     "gemma*": Rates(_flat(290)),
