@@ -97,6 +97,32 @@ def test_a_converted_tool_has_the_name_that_its_calls_get_and_no_name_comes_twic
     assert [each["part"] for each in window.omitted] == [0, 1]
 
 
+@pytest.mark.parametrize(
+    ("tools", "name"),
+    [
+        ([{"name": "files.read", "inputSchema": {}}], "files.read"),
+        (
+            [{"name": each, "inputSchema": {}} for each in ("files/read", "files_read")],
+            "files/read",
+        ),
+        (
+            [{"name": "files.read", "inputSchema": {}}, {"name": "files_read", "input_schema": {}}],
+            "files_read",
+        ),
+    ],
+    ids=["renamed", "the first takes the name", "Claude's own takes the name"],
+)
+def test_a_waiting_call_has_the_name_that_the_app_gave_its_tool(tools: Any, name: str) -> None:
+    call = {"type": "tool_use", "id": "a", "name": "files_read", "input": {}}
+    messages = [QUESTION, {**QUESTION, "seq": 2, "role": "assistant", "parts": [call]}]
+
+    window = formats.write_window(messages, "anthropic", "claude-opus-5-5", tools=tools)
+
+    assert window.waiting_calls == [{"id": "a", "name": name, "input": {}}]
+    assert window.body["messages"][-1]["content"] == [call]
+    assert [tool["name"] for tool in window.body["tools"]] == ["files_read"]
+
+
 def test_a_schema_of_gemini_becomes_a_json_schema() -> None:
     tags = {"type": "ARRAY", "items": {"type": "STRING"}, "max_items": "3", "nullable": True}
     schema = {"type": "OBJECT", "properties": {"my_tags": tags}, "title": None}

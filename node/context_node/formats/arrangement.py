@@ -87,6 +87,8 @@ class Target(NamedTuple):
     """By call id, for results in a history whose calls are elsewhere."""
     alias: str | None = None
     """The app's own name for the model, under which a server may sign its answers."""
+    app_names: Mapping[str, str] = MappingProxyType({})
+    """The app's own names of tools, by the names under which a model calls them."""
 
     @property
     def is_claude(self) -> bool:

@@ -192,6 +192,16 @@ def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omiss
     return {"toolConfig": {"tools": written}} if shape == "bedrock" else {"tools": written}
 
 
+def app_names(tools: list[Json] | dict[str, Json], format: str) -> dict[str, str]:
+    """The app's own names of the functions that `write_tools` may rename, by their new names."""
+    shape, read = _SHAPES.get(format, format), read_tools(tools)
+    names = {f.name: f.name for tool in read if shape in tool.formats for f in tool.functions}
+    for tool in read:
+        for function in tool.functions:
+            names.setdefault(tool_name(function.name), function.name)
+    return {sent: given for sent, given in names.items() if sent != given}
+
+
 def count_marks(written: Json) -> int:
     """The marks for the prompt cache in what `write_tools` gave."""
     tools = written.get("toolConfig", written).get("tools")

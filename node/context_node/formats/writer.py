@@ -31,6 +31,7 @@ from context_node.formats.arrangement import Target, arrange
 from context_node.formats.dialects import anthropic
 from context_node.formats.intake import Intake, Measure, Taken, as_model_reads
 from context_node.formats.preamble import (
+    app_names,
     count_marks,
     instructions_message,
     take_instructions,
@@ -250,8 +251,8 @@ class Writer(msgspec.Struct, frozen=True):
         rest, unplaced = writer._written(end)
         if unplaced:
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
-        waiting = end.arranged.waiting
-        waits_for, calls = [call.call_id for call in waiting], list(map(_as_stored, waiting))
+        waits_for = [call.call_id for call in end.arranged.waiting]
+        calls = [_for_app(call, self._target) for call in end.arranged.waiting]
         ends_with = end.arranged.seam.ends_with
         return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
 
@@ -289,7 +290,8 @@ def begin(
         return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
     find_dialect(format)
     rules = find_rules(format, model or "")
-    target = Target(rules, rules.model, rewrites, format, alias=alias)
+    renamed = app_names(tools or [], format)
+    target = Target(rules, rules.model, rewrites, format, alias=alias, app_names=renamed)
     omitted = Omissions()
     repairs = Repairs()
     if tools and (target.is_claude or target.model.startswith("gpt")):
@@ -340,11 +342,12 @@ def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
     ]
 
 
-def _as_stored(call: Piece) -> dict[str, Any]:
+def _for_app(call: Piece, target: Target) -> dict[str, Any]:
     pieces = to_pieces({**call.message, "parts": [call.part]})
     stored = next(piece for piece in pieces if piece.kind == CALL)
     value = anthropic.input_object(stored.value)
-    return {"id": stored.call_id, "name": stored.name, "input": value}
+    name = target.app_names.get(stored.name, stored.name)
+    return {"id": stored.call_id, "name": name, "input": value}
 
 
 # --- histories -----------------------------------------------------------------------------------
