@@ -44,10 +44,31 @@ def test_a_file_of_text_becomes_a_text(format: str, model: str | None) -> None:
     assert any("file" in each["why"] for each in made.omitted) == (format == "ai-sdk")
 
 
-def test_gemini_gets_files_of_all_types() -> None:
-    made = window("ai-sdk", "gemini-3.8-flash", file("text/csv", TABLE), file(WORD, "UEsDBA=="))
+WORD_URL = f"data:{WORD};base64,UEsDBA=="
+WORD_FILES = [
+    file(WORD, "UEsDBA=="),
+    {"role": "user", "parts": [{"inlineData": {"mimeType": WORD, "data": "UEsDBA=="}}]},
+    {"role": "user", "content": [{"type": "file", "file": {"file_data": WORD_URL}}]},
+    {"role": "user", "content": [{"type": "document_url", "document_url": WORD_URL}]},
+]
 
-    assert TABLE in str(made.body) and "UEsDBA==" in str(made.body)
+
+@pytest.mark.parametrize("format", ["gemini", "ai-sdk", "ai-sdk-model", "langchain"])
+def test_gemini_gets_a_file_of_text_but_no_word_file(format: str) -> None:
+    made = window(format, "gemini-3.8-flash", file("text/csv", TABLE), *WORD_FILES)
+
+    assert TABLE in str(made.body) and "UEsDBA==" not in str(made.body)
+    assert [each["seq"] for each in made.omitted if WORD in each["why"]] == [2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("said", WORD_FILES, ids=["ai-sdk", "gemini", "openai", "mistral"])
+def test_mistrals_api_gets_a_word_file(said: dict[str, Any]) -> None:
+    (part,) = window("openai", "mistral-medium-latest", said).body["messages"][0]["content"]
+
+    assert (part["type"], part["document_url"]) == ("document_url", WORD_URL)
+    # Neither a server of open weights nor @ai-sdk/mistral 4.0.93 takes it.
+    assert "UEsDBA==" not in str(window("openai", "mistral-small3.2:24b", said).body)
+    assert "UEsDBA==" not in str(window("ai-sdk", "mistral-medium-latest", said).body)
 
 
 @pytest.mark.parametrize("format", ["ai-sdk", "ai-sdk-model"])

@@ -77,7 +77,7 @@ class ModelRules(msgspec.Struct, frozen=True):
     reasoned_calls: bool = False
     """A call without that member is refused, also if another model made the call."""
     files: bool = True
-    """A user's message can hold documents."""
+    """A user's message can hold documents in OpenAI's part `file`. Mistral has `document_url`."""
     file_urls: bool = False
     """A document can lie at a URL."""
     media: frozenset[str] | None = None

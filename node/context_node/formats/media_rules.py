@@ -7,6 +7,9 @@ does not.
 Limits: platform.claude.com "vision" and "pdf-support", platform.openai.com "images-vision",
 ai.google.dev "image-understanding" and "document-processing", docs.mistral.ai "vision", and
 `Message.content` in botocore 1.45.8. Where a provider has several, the lowest counts.
+
+Documents: Gemini's error for Word is in googleapis/python-genai#829. Mistral's types are from an
+error in mistralai/client-python#217, and its shape is `DocumentURLChunk` of mistralai 3.14.0.
 """
 
 import re
@@ -94,6 +97,13 @@ _STORES = {
     "s3://": "amazon",
 }
 _GOOGLE_IMAGES = IMAGE_TYPES | {"image/heic", "image/heif"}
+_NOT_FOR_GOOGLE = ("application/vnd.", "application/msword", "application/epub", "application/zip")
+"""Beginnings of media types: those of office programs, and archives."""
+_MISTRAL_DOCUMENTS = (
+    *(PDF, "", "application/epub+zip", "application/vnd.oasis.opendocument.text"),
+    "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
+    "application/vnd.openxmlformats-officedocument.presentationml.presentation",
+)
 _ENDINGS = {
     **{name: f"image/{name}" for name in ("bmp", "tif", "tiff", "avif", "heic", "ico")},
     **{name: f"audio/{name}" for name in ("mp3", "wav", "ogg", "flac", "m4a")},
@@ -227,6 +237,8 @@ class MediaRules:
             types = _GOOGLE_IMAGES if self._is_google else IMAGE_TYPES
             if media.mime not in (*types, "image/*", ""):
                 return False
+        if self._is_google and media.mime.startswith(_NOT_FOR_GOOGLE):
+            return False
         is_as_it_came = self._is_own(piece) and not media.is_mislabelled
         if self._format == "openai" and piece.part["type"] == "file" and not self._rules.files:
             is_as_it_came = False
@@ -247,8 +259,12 @@ class MediaRules:
                 return bool(media.data) and BEDROCK_FORMATS.get(mime) in ("mp3", "wav")
             case "openai" if kind == "image":
                 return bool(media.data_url)
-            case "openai":
-                return is_pdf and self._rules.files and not media.url
+            case "openai" if self._rules.files:
+                return is_pdf and not media.url
+            case "openai":  # Mistral's API reads documents. A server of its open weights does not.
+                is_read = kind == "file" and mime in _MISTRAL_DOCUMENTS
+                is_there = bool(media.url or (media.data and mime))
+                return is_read and is_there and not self._rules.alternates
             case "openai-responses":
                 return kind in ("image", "file")
             case "anthropic":

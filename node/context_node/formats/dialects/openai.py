@@ -333,6 +333,9 @@ def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Par
         return _own_part(piece.part)
     if piece.kind in (TEXT, REASONING):
         return {"type": "text", "text": piece.text}
+    if role == USER and piece.media and piece.media.kind == "file" and not rules.files:
+        named = {"document_name": piece.media.name} if piece.media.name else {}
+        return {"type": "document_url", "document_url": piece.media.data_url, **named}
     made = _media_part(piece) if role == USER else None
     if made is None:
         omitted.add(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")

@@ -36,6 +36,8 @@ def openai_chat(body: Body, model: str | None) -> Iterator[str]:
     """The types of `openai`, then the request validator of `mistral-common`."""
     check = checker("openai", "types.chat.chat_completion_message_param", tag="role")
     well_formed = True
+    if is_mistral(model):
+        body = {**body, "messages": [without_documents(each) for each in body["messages"]]}
     for position, message in enumerate(body["messages"]):
         for problem in check(without_additions(message, model)):
             well_formed = False
@@ -43,6 +45,12 @@ def openai_chat(body: Body, model: str | None) -> Iterator[str]:
     if well_formed:
         yield from mistral(body, model)
     yield from tools_of(body, "openai", "types.chat.chat_completion_tool_union_param")
+
+
+def without_documents(message: Any) -> Any:
+    """Mistral's API takes `document_url` from a user, which neither package knows."""
+    is_users = isinstance(message, dict) and message.get("role") == "user"
+    return known_to_common(message) if is_users and "content" in message else message
 
 
 def tools_of(body: Body, package: str, module: str) -> Iterator[str]:
