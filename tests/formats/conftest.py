@@ -5,7 +5,10 @@ import subprocess
 import pytest
 
 from formats import validators
+from support.machine.coroutines import pytest_pyfunc_call
 from support.machine.missing import skip_outside_ci
+
+__all__ = ["pytest_pyfunc_call"]
 
 
 @pytest.fixture(scope="session")

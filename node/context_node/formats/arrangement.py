@@ -44,6 +44,8 @@ from context_node.messages.parts import (
     MARKER_TEXT,
     NO_OUTPUT,
     OTHER,
+    PROGRAM,
+    PROGRAM_OUTPUT,
     REASONING,
     RESULT,
     TEXT,
@@ -185,7 +187,7 @@ def arrange(
                 omitted.add(piece, "a call that another provider ran, sent as the app's")
             if kind == OTHER and not target.takes(piece.part):
                 piece.is_refused = True
-            by = ASSISTANT if kind == CALL else speaker
+            by = ASSISTANT if kind == CALL or _is_program_item(piece) else speaker
             if kind == CALL and not turns and seam.turn == (ASSISTANT, False):
                 raise CrossesSeam  # It would continue that turn.
             joined = None
@@ -233,6 +235,8 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     pieces = to_pieces(message, keeps_blank)
     for piece in pieces:
         piece.original, piece.by_other_model = original, is_other
+        if piece.part.get("item") in _PROGRAM_ITEMS:
+            _read_program(piece)
         if piece.kind == RESULT:
             _report_stand_in(piece, omitted)
     if original is None and not (
@@ -244,6 +248,20 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     return pieces
 
 
+def _read_program(piece: Piece) -> None:
+    """OpenAI gets a program and its output where they came, around the program's calls. For other
+    formats they are a call and a result of the app."""
+    if piece.original is not None and piece.original.get("type") in _PROGRAM_ITEMS:
+        piece.kind, piece.part = OTHER, piece.original
+    else:
+        piece.part = {name: each for name, each in piece.part.items() if name != "providerExecuted"}
+
+
+def _is_program_item(piece: Piece) -> bool:
+    return piece.part is piece.original and piece.part["type"] in _PROGRAM_ITEMS
+
+
+_PROGRAM_ITEMS = (PROGRAM, PROGRAM_OUTPUT)
 _ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
 """Formats in which one model's unknown fields may be refused by another."""
@@ -291,7 +309,8 @@ def _continued(last: Turn, piece: Piece) -> Turn | None:
     if last.speaker != ASSISTANT:
         return None
     if last.calls:
-        return last if piece.kind in (CALL, REASONING) and not last.results else None
+        goes_on = piece.kind in (CALL, REASONING) or _is_program_item(piece)
+        return last if goes_on and not last.results else None
     is_reasoning = all(each.kind == REASONING for each in last.pieces)
     return last if piece.kind == CALL or is_reasoning else None
 
@@ -321,7 +340,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
                 _drop_reasoning_of_cuts(turn, omitted)
                 break
     turns = [turn for turn in turns if turn.pieces]
-    waiting = _close(turns, omitted)
+    waiting = _close(turns, seam, omitted)
     if waiting:  # so that the results can be appended
         last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
         if rules.bound_thinking and any(piece.signature for piece in turns[last].pieces):
@@ -366,7 +385,8 @@ def _ends_with(turns: list[Turn], earlier: str) -> str:
     for turn in reversed(turns):
         if turn.speaker != SYSTEM:
             answered = turn.calls and any(c.results and not is_hosted(c) for c in turn.calls)
-            return USER if answered else turn.speaker
+            is_output = turn.pieces and turn.pieces[-1].part["type"] == PROGRAM_OUTPUT
+            return USER if answered or is_output else turn.speaker
     return earlier or (SYSTEM if turns else "")
 
 
@@ -384,18 +404,19 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
             omitted.add(turn.pieces.pop(position), "reasoning that led to a shortened item")
 
 
-def _close(turns: list[Turn], omitted: Omissions) -> list[Piece]:
+def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
     """Give calls without a result a marker, but for those in the last turn: they still wait, and
-    are returned."""
+    are returned. The app cannot run a program, so none is returned."""
     last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
     waiting: list[Piece] = []
     for turn in turns:
         for call in turn.calls:
             if call.results:
                 continue
-            if turn is last:
+            if turn is last and call.part.get("item") != PROGRAM:
                 waiting.append(call)
             else:
+                seam.is_firm = seam.is_firm and turn is not last  # The program's calls may follow.
                 _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
                 omitted.add_message(call.message, _MARKER_ADDED, call.position)
     return waiting

@@ -45,6 +45,10 @@ APPROVAL_REQUEST, APPROVAL_RESPONSE = "tool-approval-request", "tool-approval-re
 """In model messages of the AI SDK, the question whether a call may run is a call of its own. The
 person's response is its result."""
 
+PROGRAM, PROGRAM_OUTPUT = "program", "program_output"
+"""Items of OpenAI's responses: code of the model that OpenAI runs, and its result. They are stored
+as a call and a result. The calls that the code makes of the app's tools stand between them."""
+
 
 class PartType(NamedTuple):
     """What the parts with one `type` are."""

@@ -25,7 +25,16 @@ from context_node.formats.turns import (
 )
 from context_node.messages.media import SPEECH_TYPES, read_claims
 from context_node.messages.outputs import contents
-from context_node.messages.parts import CALL, MEDIA, REASONING, TEXT, Piece, is_placeholder
+from context_node.messages.parts import (
+    CALL,
+    MEDIA,
+    PROGRAM,
+    PROGRAM_OUTPUT,
+    REASONING,
+    TEXT,
+    Piece,
+    is_placeholder,
+)
 from context_node.messages.shapes import (
     FormatError,
     Message,
@@ -49,7 +58,9 @@ _CALL_IDS = {
 """Where the id of a call stands if not in `call_id`."""
 _INPUT_MEDIA = ("input_image", "input_file")
 _OF_THE_APP = ("function_call", "custom_tool_call")
-_ADMINISTRATION = frozenset({"type", "id", "call_id", "status", "caller", "created_by", "metadata"})
+_ADMINISTRATION = frozenset(
+    {"type", "id", "call_id", "status", "caller", "created_by", "metadata", "fingerprint"}
+)
 
 
 def parse_message(item: dict[str, Any]) -> ParsedMessage:
@@ -61,6 +72,10 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
     # Tools that OpenAI runs itself have no id of a call.
     has_id = bool(item.get(id_member)) or (id_member in item and kind.startswith(_OF_THE_APP))
     has_id = has_id and item.get("execution") != "server"
+    if kind == PROGRAM and has_id:
+        return ASSISTANT, [{**_call(item, kind, id_member), "providerExecuted": True}]
+    if kind == PROGRAM_OUTPUT and has_id:
+        return "tool", [{**_result(item, kind, id_member), "providerExecuted": True}]
     if kind.endswith(("_output", "_response")) and has_id:
         return "tool", [_result(item, kind, id_member)]
     if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
@@ -176,7 +191,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
 
 
 class _Before(NamedTuple):
-    """What stands before a seam. `Seam.names` has the ids of its reasoning."""
+    """What stands before a seam. `Seam.names` has the ids of its reasoning and programs."""
 
     newest_seq: int = 0
     """Of the results and others' messages of which something is sent."""
@@ -266,11 +281,15 @@ class _Answers:
         """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
         result takes its call and that call's reasoning away from the other calls."""
         self._earlier_ids = arranged.seam.names
-        self._reasoning_ids: set[str] = set()
+        self._ids: set[str] = set()
 
     def move(self, seam: Seam) -> None:
-        seam.names = self._earlier_ids.plus(self._reasoning_ids)
+        seam.names = self._earlier_ids.plus(self._ids)
         seam.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
+
+    def _is_sent(self, name: object) -> bool:
+        """Whether reasoning with this id, or a program with this call id, is in the request."""
+        return str(name) in self._ids or self._earlier_ids.count(str(name)) > 0
 
     def end_response(self) -> None:
         """What follows has no reasoning so far. A response may be several turns: a text and calls
@@ -312,8 +331,9 @@ class _Answers:
         if piece.kind == CALL and not self._is_whole(piece):
             is_native = not self._lost_reasoning and _is_native(piece)
             for result in piece.results:
-                outputs[id(result)] = _output(result, piece, is_native, self._omitted)
-            return _native_call(piece) if is_native else self._call(piece)
+                output = _output(result, piece, is_native, self._omitted)
+                outputs[id(result)] = self._with_caller(result, output)
+            return self._with_caller(piece, _native_call(piece) if is_native else self._call(piece))
         item = self._reasoning(piece) if piece.kind == REASONING else self._own(piece)
         if isinstance(item, str):
             self._omitted.add(piece, item)
@@ -362,6 +382,14 @@ class _Answers:
             return {name: value for name, value in item.items() if name != "id"}
         return item
 
+    def _with_caller(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
+        """A call or an output. It is the model's own if the program that made it is not sent."""
+        caller = object_or_empty(item.get("caller"))
+        if caller.get("type") != PROGRAM or self._is_sent(caller.get("caller_id")):
+            return item
+        self._omitted.add_message(piece.message, "caller left out: its program is not sent")
+        return {name: value for name, value in item.items() if name not in ("caller", "id")}
+
     def _reasoning(self, piece: Piece) -> dict[str, Any] | str:
         """The item of reasoning, or why there is none."""
         item = reasoning_item(piece)
@@ -376,11 +404,9 @@ class _Answers:
         if item is None:
             return "reasoning that only OpenAI has: ask for reasoning.encrypted_content"
         item_id = str(item.get("id"))
-        if piece.original is None and (
-            item_id in self._reasoning_ids or self._earlier_ids.count(item_id)
-        ):
+        if piece.original is None and self._is_sent(item_id):
             return "reasoning that is there already"  # the AI SDK splits it into its summaries
-        self._reasoning_ids.add(item_id)
+        self._ids.add(item_id)
         return item
 
     def _is_whole(self, call: Piece) -> bool:
@@ -392,8 +418,14 @@ class _Answers:
         """An item that only OpenAI knows, or why it cannot go back."""
         if piece.original is None or piece.kind == MEDIA:
             return f"a model's items of OpenAI's cannot hold {piece.part['type']}"
-        if self._lost_reasoning and "id" in piece.part and piece.part["type"] != "compaction":
+        kind, call_id = piece.part["type"], piece.part.get("call_id")
+        if kind == PROGRAM_OUTPUT:
+            if not self._is_sent(call_id):
+                return "the output of a program that is not sent"
+        elif self._lost_reasoning and "id" in piece.part and kind != "compaction":
             return "an item of OpenAI's own whose reasoning is left out"
+        elif kind == PROGRAM:
+            self._ids.add(str(call_id))
         return _request_item(piece.part)
 
 
