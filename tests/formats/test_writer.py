@@ -116,6 +116,8 @@ RARE = (
     said("assistant", {"type": "tool-approval-request", "approvalId": "p", "toolCallId": "a"}),
     said("tool", {"type": "tool-approval-response", "approvalId": "p", "approved": False}),
     {**text("assistant"), "id": "same"},
+    said("system", {"type": "tool_removal", "tool": {"type": "mcp_toolset_reference"}})
+    | {"source": {"format": "anthropic"}},
 )
 """Messages that depend on earlier ones, or change them."""
 

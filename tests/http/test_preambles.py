@@ -253,3 +253,43 @@ async def test_deferred_tools_count_in_the_formats_that_send_them_whole(tmp_path
         await put(api, token_budget=2_000)
         assert (await read("gemini"))["over_budget_reason"] == "instructions_and_tools"
         assert not (await read("anthropic"))["over_budget"]
+
+
+ADDITION = {"type": "tool_addition", "tool": {"type": "tool_definition", "definition": TOOLS[0]}}
+REMOVAL = {"type": "tool_removal", "tool": {"type": "tool_reference", "name": "track"}}
+FUNCTION = {"type": "function", "name": "track", "parameters": ORDER}
+
+
+async def thirty_turns_after(api: Api, *changes: Any) -> None:
+    """Append turns with a change of tools each, and then more than the budget holds."""
+    await put(api, token_budget=2_000)
+    asked, answer = ({"role": role, "content": "word " * 50} for role in ("user", "assistant"))
+    chat = [each for change in changes for each in (asked, change, answer)]
+    await api.call("POST", f"{PATH}/messages", {"messages": [*chat, *[asked, answer] * 30, asked]})
+
+
+async def test_additional_tools_outlive_their_turn_until_they_are_unpinned(tmp_path: Path) -> None:
+    change = {"type": "additional_tools", "role": "developer", "tools": [FUNCTION]}
+    async with node_api(tmp_path) as api:
+        await thirty_turns_after(api, change)
+        items = (await window(api, "format=openai-responses"))["input"]
+        assert items[0] == change and len(items) < 40
+
+        await api.call("DELETE", f"{PATH}/messages/2/pin")
+        await thirty_turns_after(api)
+        assert change not in (await window(api, "format=openai-responses"))["input"]
+
+
+async def test_claudes_changes_of_tools_outlive_their_turns_behind_a_user(tmp_path: Path) -> None:
+    changes = [{"role": "system", "content": [block]} for block in (ADDITION, REMOVAL)]
+    async with node_api(tmp_path) as api:
+        await thirty_turns_after(api, *changes)
+        for query in ("format=anthropic", f"format=anthropic&model={CLAUDE}"):
+            sent = await window(api, query)
+            first, *rest = sent["messages"]
+            assert (sent["system"], first["role"], rest[:2]) == ("", "user", changes)
+            assert rest[2]["role"] == "assistant" and len(rest) < 40
+
+        older = await window(api, "format=anthropic&model=claude-haiku-4-5")
+        assert "track" not in str([older["system"], older["messages"]])
+        assert [each["seq"] for each in older["omitted"]] == [2, 5]

@@ -40,6 +40,7 @@ from context_node.messages.parts import (
     APPROVAL_REQUEST,
     APPROVAL_RESPONSE,
     CALL,
+    CLAUDE_TOOL_CHANGES,
     DENIED_TEXT,
     MARKER_TEXT,
     NO_OUTPUT,
@@ -95,6 +96,13 @@ class Target(NamedTuple):
     @property
     def is_claude(self) -> bool:
         return self.model.startswith(MAKERS["anthropic"]) or self.format == "anthropic"
+
+    @property
+    def takes_tool_changes(self) -> bool:
+        """Whether Claude's changes of tools can be sent. They need system messages in the middle of
+        a conversation. Without a model, the app that wrote them knows best."""
+        has_place = not self.model or self.rules.system == acceptance.BETWEEN
+        return self.rules.is_history or (self.format == "anthropic" and has_place)
 
     def _writer(self, message: Message) -> str | None:
         """The plain name of the model that wrote a message, if that says it."""
@@ -181,6 +189,9 @@ def arrange(
                 continue
             if kind == OTHER and piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
                 calls.approve(piece)
+                continue
+            if kind == OTHER and _is_tool_change(piece) and not target.takes_tool_changes:
+                omitted.add(piece, "a change of tools that the model cannot read")
                 continue
             if kind == CALL and is_hosted(piece) and not target.shares_tools_with(message):
                 piece.is_refused = True
@@ -351,11 +362,14 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
             omitted.add_message(turn.message, "moved before the calls that wait")
         turns.append(turns.pop(last))
         seam.is_firm = False
+    others = [turn for turn in turns if not _changes_tools(turn)]
     systems = 0
-    while not seam.has_begun and systems < len(turns) and turns[systems].speaker == SYSTEM:
+    while not seam.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
         systems += 1
     if rules.system != acceptance.ANYWHERE:
-        _place_system_text(turns, systems, seam.turn, rules, omitted)
+        _place_system_text(others, systems, seam.turn, rules, omitted)
+    if len(others) < len(turns):
+        turns = _place_tool_changes(turns, seam, omitted)
     if not seam.has_begun and systems < len(turns):
         seam.has_begun, first = True, turns[systems]
         if first.speaker != USER and (rules.opens_with_user or first.calls):
@@ -442,6 +456,37 @@ def _place_system_text(
         if not stays:
             turn.speaker = USER
             omitted.add_message(turn.message, AS_USER)
+
+
+def _is_tool_change(piece: Piece) -> bool:
+    return piece.part["type"] in CLAUDE_TOOL_CHANGES
+
+
+def _changes_tools(turn: Turn) -> bool:
+    return turn.speaker == SYSTEM and any(map(_is_tool_change, turn.pieces))
+
+
+def _place_tool_changes(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Turn]:
+    """The turns with each change of tools at the next position where Claude takes a system message:
+    behind a user's message, and not before another one. The change has often outlived its own turn,
+    and it can be neither a user's text nor part of the system prompt."""
+    placed: list[Turn] = []
+    held: list[Turn] = []
+    follows_user = seam.has_begun and seam.turn != (ASSISTANT, False)
+    for position, turn in enumerate(turns):
+        (held if _changes_tools(turn) else placed).append(turn)
+        if turn.speaker != SYSTEM:
+            is_answered = bool(turn.calls) and all(call.results for call in turn.calls)
+            follows_user = turn.speaker == USER or is_answered
+        if held and follows_user and _next_speaker(turns, position + 1) != USER:
+            for each in held if turn.speaker != SYSTEM else ():
+                omitted.add_message(each.message, "moved behind the next message of a user")
+            placed += held
+            held = []
+    for turn in held:
+        omitted.add_message(turn.message, "a change of tools waits for the next message of a user")
+        seam.is_firm = False
+    return placed
 
 
 def _next_speaker(turns: list[Turn], position: int) -> str:

@@ -49,6 +49,11 @@ PROGRAM, PROGRAM_OUTPUT = "program", "program_output"
 """Items of OpenAI's responses: code of the model that OpenAI runs, and its result. They are stored
 as a call and a result. The calls that the code makes of the app's tools stand between them."""
 
+CLAUDE_TOOL_CHANGES = ("tool_addition", "tool_removal")
+TOOL_CHANGES = frozenset({*CLAUDE_TOOL_CHANGES, "additional_tools"})
+"""The types of parts that add or remove tools for the rest of a conversation: Claude's blocks, and
+OpenAI's item."""
+
 
 class PartType(NamedTuple):
     """What the parts with one `type` are."""

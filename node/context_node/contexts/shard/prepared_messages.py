@@ -14,6 +14,7 @@ from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
 from context_node.messages.file_stubs import by_digests, key_member
 from context_node.messages.parts import (
     CALL_AND_RESULT,
+    TOOL_CHANGES,
     Compressed,
     PartInfo,
     describe_part,
@@ -77,6 +78,8 @@ def prepare_message(
     that are call and result in one. A message without an id needs no digest if its request has no
     key. `cut_tokens` are the costs of the cuts of each part, if any has some, and `bare_tokens`
     those without media. If a part is `compressed`, all its costs are those of that form.
+
+    A message that changes the tools is pinned, because the change must outlive its turn.
     """
     parts = message.parts
     if len(parts) == 1:
@@ -143,7 +146,7 @@ def prepare_message(
         infos,
         digest,
         message.id,
-        message.pinned,
+        message.pinned or not TOOL_CHANGES.isdisjoint([info.type for info in infos]),
         message.window_version,
         message.open or (message.id is not None and any(map(is_refused, parts))),
         usage=message.usage,
