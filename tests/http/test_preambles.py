@@ -293,3 +293,60 @@ async def test_claudes_changes_of_tools_outlive_their_turns_behind_a_user(tmp_pa
         older = await window(api, "format=anthropic&model=claude-haiku-4-5")
         assert "track" not in str([older["system"], older["messages"]])
         assert [each["seq"] for each in older["omitted"]] == [2, 5]
+
+
+def deferred_tool(words: int) -> Any:
+    return {**TOOLS[0], "name": "big", "description": "word " * words, "defer_loading": True}
+
+
+REFERENCE = {"type": "tool_reference", "tool_name": "big"}
+SEARCH = {"id": "s", "name": "track", "input": {}}
+FOUND = {"type": "tool_search_tool_search_result", "tool_references": [REFERENCE]}
+LOADS = {
+    "the app's search": [
+        ("assistant", {"type": "tool_use", **SEARCH}),
+        ("user", {"type": "tool_result", "tool_use_id": "s", "content": [REFERENCE]}),
+    ],
+    "Anthropic's search": [
+        ("assistant", {"type": "tool_search_tool_result", "tool_use_id": "s", "content": FOUND})
+    ],
+    "an addition": [("system", {**ADDITION, "tool": {"type": "tool_reference", "name": "big"}})],
+}
+
+
+async def load_tool(api: Api, way: str = "the app's search") -> Any:
+    """Append a question and the messages that load the tool. Returns the window."""
+    loading = [{"role": role, "content": [block]} for role, block in LOADS[way]]
+    messages = [{"role": "user", "content": "Where is it?"}, *loading]
+    await api.call("POST", f"{PATH}/messages", {"messages": messages})
+    return await window(api, "format=anthropic")
+
+
+@pytest.mark.parametrize("way", LOADS)
+async def test_a_deferred_tool_counts_once_a_message_loads_it(tmp_path: Path, way: str) -> None:
+    async with node_api(tmp_path) as api:
+        await put_policy(api, tools=[*TOOLS, deferred_tool(5_000)])
+        await put(api, token_budget=3_000, policy={"ref": "shop"})
+
+        loaded = await load_tool(api, way)
+
+        assert 5_000 < loaded["used_tokens"] < 5_400 and loaded["over_budget"]
+
+
+async def test_a_loaded_tool_follows_the_settings_and_leaves_with_its_turn(tmp_path: Path) -> None:
+    async def thousands() -> int:
+        return int((await window(api, "format=anthropic"))["used_tokens"]) // 1_000
+
+    async with node_api(tmp_path) as api:
+        await put(api, token_budget=9_000)
+        await load_tool(api)
+        for words in (5_000, 2_000):
+            await put(api, tools=[*TOOLS, deferred_tool(words)])
+            assert await thousands() == words // 1_000
+        await put(api, model="gpt-4", token_budget=2_100)
+        assert await thousands() == 2
+
+        await api.append("c")
+        assert await thousands() == 0
+        await api.call("PUT", f"{PATH}/messages/3/pin")
+        assert await thousands() == 2

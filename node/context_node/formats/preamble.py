@@ -34,6 +34,7 @@ _SCHEMAS = (
     *("inputSchema", "input_schema", "parameters"),
 )
 _DECLARATIONS = ("functionDeclarations", "function_declarations")
+_REFERENCE_HOLDERS = ("content", "output", "tool_references", "tool", "tool_changes")
 _BEDROCK = {"toolSpec", "systemTool", "cachePoint"}
 _MCP_ONLY = {"title", "annotations", "icons", "output_schema", "execution", "meta", "_meta"}
 _CLAUDE_TYPES = re.compile(r".*_\d{8}|mcp_toolset|tool_search_tool_.*")
@@ -161,6 +162,28 @@ def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[J
         if tool.hosted and "cachePoint" not in tool.hosted:
             found.append({"type": "", **tool.hosted})
     return found
+
+
+def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
+    """The `definitions` that Claude reads only where a `tool_reference` names them."""
+    deferred = [
+        tool.given
+        for tool in read_tools(tools)
+        if tool.formats == ("anthropic",) and tool.functions and tool.given.get("defer_loading")
+    ]
+    return definitions(deferred)
+
+
+def referenced_tools(block: Any) -> set[str]:
+    """The names of the tools that a block loads for Claude: a result of the app's or of Anthropic's
+    tool search, a `tool_addition`, or a `compaction` with such additions."""
+    if isinstance(block, list):
+        return {name for each in block for name in referenced_tools(each)}
+    if not isinstance(block, dict) or block.get("type") == "tool_removal":
+        return set()
+    if block.get("type") == "tool_reference":
+        return {str(block.get("tool_name") or block.get("name"))}
+    return referenced_tools([block[name] for name in _REFERENCE_HOLDERS if name in block])
 
 
 def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omissions) -> Json:

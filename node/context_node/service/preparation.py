@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from types import MappingProxyType
 from typing import Any, TypeVar
 
 import msgspec
@@ -34,7 +35,7 @@ from context_node.contexts.shard.commands import (
     Recount,
     Rules,
 )
-from context_node.contexts.shard.context import Context
+from context_node.contexts.shard.context import Config, Context
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.identifiers import count_identifiers
 from context_node.contexts.window.items import (
@@ -50,7 +51,12 @@ from context_node.contexts.window.notes import count_sentences
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
 from context_node.contexts.window.repeated_lines import EARLIER_ITEMS, has_all_lines
 from context_node.formats.acceptance import model_named
-from context_node.formats.preamble import deferring_format, definitions
+from context_node.formats.preamble import (
+    deferred_definitions,
+    deferring_format,
+    definitions,
+    referenced_tools,
+)
 from context_node.messages.compression import Compression, compressed
 from context_node.messages.cuts import (
     WHOLE_TOKENS_MAX,
@@ -72,12 +78,15 @@ from context_node.messages.parts import (
 )
 from context_node.messages.repeated_lines import RUN_LINES_MIN, EarlierLines
 from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
 from context_node.tokens.rates import find_rates
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
 """How much of a batch is prepared in one step, in about a millisecond."""
 
 Result = TypeVar("Result")
+
+NO_COSTS: Mapping[str, int] = MappingProxyType({})
 
 
 REPEATED_CHARS_MAX = 32 << 10
@@ -98,23 +107,38 @@ class MessagePreparer:
         has_key: bool = True,
         model: str = "",
         strategy: Strategy = DEFAULT_STRATEGY,
+        tools: bytes = b"",
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
-        key. `strategy` may ask for compressed results, and for the costs in a list. Raises
-        `Overloaded` if the tokenizer does not fit into the memory."""
+        key. `strategy` may ask for compressed results, and for the costs in a list. A part that
+        loads one of the deferred `tools` costs its definition. Raises `Overloaded` if the tokenizer
+        does not fit into the memory."""
+        deferred = NO_COSTS
+        if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
+            deferred = await _count_deferred(tools, tokenizer)
+        return await self._make(messages, tokenizer, has_key, model, strategy, deferred)
+
+    async def _make(
+        self,
+        messages: Sequence[NewMessage],
+        tokenizer: str,
+        has_key: bool,
+        model: str,
+        strategy: Strategy,
+        deferred: Mapping[str, int],
+    ) -> tuple[PreparedMessage, ...]:
         await tokens.load(tokenizer)
+        settings = tokenizer, has_key, model, strategy, deferred
         chars_max = STEP_CHARS_MAX if len(messages) > 1 else tokens.THREAD_CHARS_MIN
         if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, chars_max):
-            return prepare_all(messages, tokenizer, has_key, model, strategy)
+            return prepare_all(messages, *settings)
         if len(messages) > 1:
             # A thread would wait for the interpreter's lock after each new word.
             half = len(messages) // 2
-            first = await self.make(messages[:half], tokenizer, has_key, model, strategy)
+            first = await self._make(messages[:half], *settings)
             await next_slice()
-            return first + await self.make(messages[half:], tokenizer, has_key, model, strategy)
-        return await self.in_thread(
-            partial(prepare_all, messages, tokenizer, has_key, model, strategy)
-        )
+            return first + await self._make(messages[half:], *settings)
+        return await self.in_thread(partial(prepare_all, messages, *settings))
 
     async def in_thread(self, count: Callable[[], Result]) -> Result:
         """Run a long count in one of the threads."""
@@ -122,14 +146,21 @@ class MessagePreparer:
             return await asyncio.to_thread(count)
 
     async def recount(
-        self, items: Sequence[Item], tokenizer: str, model: str, keeps_given: bool = True
+        self,
+        items: Sequence[Item],
+        tokenizer: str,
+        model: str,
+        tools: bytes,
+        keeps_given: bool = True,
     ) -> tuple[Recount, ...]:
         """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
         from its client gets none."""
-        recounts = []
-        for item in tuple(items):
+        recounts, items, deferred = [], tuple(items), NO_COSTS
+        if defers(tools) and any(b'"tool_reference"' in item.original for item in items):
+            deferred = await _count_deferred(tools, tokenizer)
+        for item in items:
             message = msgspec.json.decode(item.original)
-            work = partial(_recount, item, message, tokenizer, model, keeps_given)
+            work = partial(_recount, item, message, tokenizer, model, keeps_given, deferred)
             await tokens.load(tokenizer)
             if not tokens.needs_thread(message["parts"]):
                 recounts.append(work())
@@ -137,6 +168,14 @@ class MessagePreparer:
             else:
                 recounts.append(await self.in_thread(work))
         return tuple(recounts)
+
+    async def recount_for(
+        self, shards: ShardDirectory, context: Context, items: Sequence[Item]
+    ) -> tuple[Recount, ...]:
+        """`recount` with the present settings of a context."""
+        config = context.meta.config
+        tools = tools_in_force(shards.replica_for(context.id), config, context.preamble.tools)
+        return await self.recount(items, config.tokenizer, config.model, tools)
 
 
 def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
@@ -173,6 +212,28 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
     if size > tokens.THREAD_CHARS_MIN:
         return await in_thread(preamble_sizes, preamble, tokenizer)
     return preamble_sizes(preamble, tokenizer)
+
+
+def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
+    """The setting `tools` as JSON: a context's `own`, else that of its policy."""
+    policy = replica.machine.policies.get(config.policy.ref or "")
+    return own or (policy.record.preamble.tools if policy else b"")
+
+
+def defers(tools: bytes) -> bool:
+    """Whether the cost of a message may depend on this setting."""
+    return b'"defer_loading"' in tools
+
+
+async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
+    """What each deferred tool costs when a message loads it, by name."""
+
+    def count() -> dict[str, int]:
+        found = deferred_definitions(msgspec.json.decode(tools))
+        return {each["name"]: tokens.count_loaded_tool(tokenizer, each) for each in found}
+
+    await tokens.load(tokenizer)
+    return await in_thread(count) if len(tools) > tokens.THREAD_CHARS_MIN else count()
 
 
 async def preamble_change(
@@ -274,13 +335,21 @@ def prepare_all(
     has_key: bool,
     model: str = "",
     strategy: Strategy = DEFAULT_STRATEGY,
+    deferred: Mapping[str, int] = NO_COSTS,
 ) -> tuple[PreparedMessage, ...]:
     """As `MessagePreparer.make`, at once and in this thread."""
-    return tuple([_prepare(message, tokenizer, has_key, model, strategy) for message in messages])
+    return tuple(
+        [_prepare(message, tokenizer, has_key, model, strategy, deferred) for message in messages]
+    )
 
 
 def _prepare(
-    message: NewMessage, tokenizer: str, has_key: bool, model: str, strategy: Strategy
+    message: NewMessage,
+    tokenizer: str,
+    has_key: bool,
+    model: str,
+    strategy: Strategy,
+    deferred: Mapping[str, int],
 ) -> PreparedMessage:
     """A client's `token_count` wins over the server's count and is spread over the parts."""
     if message.usage is not None and not message.usage.model:
@@ -297,10 +366,12 @@ def _prepare(
             parts = [shown_part(part) for part in parts]
             break
     counted = tokens.count_parts(tokenizer, parts, model)
-    beside: Mapping[int, int] = {}
+    beside: dict[int, int] = {}
     if message.source is not None:
         stored = {"role": message.role, "parts": message.parts, "source": message.source}
         beside = add_sent_beside(counted, stored, tokenizer, model)
+    if deferred:
+        _add_loaded_tools(counted, beside, parts, deferred)
     counts = counted
     if message.token_count is not None:
         counts = tokens.distribute(message.token_count, counted)
@@ -448,8 +519,26 @@ def add_sent_beside(
     return staying
 
 
+def _add_loaded_tools(
+    counts: list[int],
+    staying: dict[int, int],
+    parts: Sequence[Mapping[str, Any]],
+    deferred: Mapping[str, int],
+) -> None:
+    """Add the cost of the deferred tools that each part loads. It stays when the part is cut."""
+    for position, part in enumerate(parts):
+        cost = sum(deferred.get(name, 0) for name in referenced_tools(part))
+        counts[position] += cost
+        staying[position] = staying.get(position, 0) + cost
+
+
 def _recount(
-    item: Item, message: dict[str, Any], tokenizer: str, model: str, keeps_given: bool
+    item: Item,
+    message: dict[str, Any],
+    tokenizer: str,
+    model: str,
+    keeps_given: bool,
+    deferred: Mapping[str, int] = NO_COSTS,
 ) -> Recount:
     if item.entries:
         count = partial(tokens.count_text, tokenizer)
@@ -462,6 +551,8 @@ def _recount(
     parts = [shown_part(part) for part in with_compressed(message, item.parts)["parts"]]
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
+    if deferred:
+        _add_loaded_tools(counts, beside, parts, deferred)
     cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
     bare = count_bare(tokenizer, parts, beside, model)
     is_same = item.kind == LIVE and recounted(item.parts, counts, cuts, bare) == item.parts

@@ -1,6 +1,7 @@
 """Builds the groups of a node's operations, and knows whether the node serves."""
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TypedDict
 
@@ -102,7 +103,9 @@ class Service:
         bucket: Destination | None,
     ) -> None:
         """`router` is None without a cluster, and `bucket` without an object storage of files."""
-        loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
+        loader = WindowLoader(
+            histories, partial(preparer.recount_for, shards), rules.window_items_max
+        )
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )

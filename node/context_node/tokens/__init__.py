@@ -24,7 +24,7 @@ from context_node.tokens.counting import (
     with_markup,
 )
 from context_node.tokens.rates import find_rates
-from context_node.tokens.tools import count_tools
+from context_node.tokens.tools import count_loaded_tool, count_tools
 
 __all__ = [
     "DEFAULT_TOKENIZER",
@@ -32,6 +32,7 @@ __all__ = [
     "TOKENIZERS",
     "Tally",
     "UnknownTokenizer",
+    "count_loaded_tool",
     "count_outputs",
     "count_part",
     "count_parts",

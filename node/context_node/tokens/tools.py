@@ -30,6 +30,11 @@ def count_tools(tokenizer: str, definitions: Sequence[Definition]) -> int:
     return style.opening_tokens + count_text(tokenizer, "\n".join(texts)) + sum(hidden)
 
 
+def count_loaded_tool(tokenizer: str, definition: Definition) -> int:
+    """The cost of a deferred function where a message loads it. Raises UnknownTokenizer."""
+    return count_text(tokenizer, _json(definition))
+
+
 def _json(definition: Any) -> str:
     """As `tojson` of chat templates writes it, with a blank after each comma and colon."""
     return json.dumps(definition, ensure_ascii=False)

@@ -59,6 +59,7 @@ from context_node.service.preparation import (
     count_open_cuts,
     count_policy,
     defaults_for,
+    tools_in_force,
     with_repeated_lines,
 )
 from context_node.service.routing import On, Operations, write
@@ -202,8 +203,10 @@ class Appends(Operations):
             strategy_for(config.policy, replica.machine.policies),
             request.key is not None,
         )
+        context = replica.machine.contexts.get(context_id)
+        tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
         messages = await self.preparer.make(
-            request.messages, config.tokenizer, has_key, config.model, strategy
+            request.messages, config.tokenizer, has_key, config.model, strategy, tools
         )
         if strategy.compress:
             await tokens.load(config.tokenizer)

@@ -49,7 +49,12 @@ from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.appends.appends import Appends, Retry
 from context_node.service.lookups import require_context
-from context_node.service.preparation import MessagePreparer, add_sent_beside, count_bare
+from context_node.service.preparation import (
+    MessagePreparer,
+    add_sent_beside,
+    count_bare,
+    tools_in_force,
+)
 from context_node.service.routing import On, Operations, write
 
 REVISIONS_BYTES_MAX = 16 << 20
@@ -302,6 +307,7 @@ class Deltas(Operations):
                 config.tokenizer,
                 model=config.model,
                 strategy=strategy_for(config.policy, replica.machine.policies),
+                tools=tools_in_force(replica, config, context.preamble.tools),
             )
             revision.note_exact(message, prepared)
         _check_size(message, prepared, delta.message_bytes_max)

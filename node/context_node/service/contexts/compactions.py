@@ -67,7 +67,7 @@ from context_node.service.lookups import (
     require_context,
     until_visible,
 )
-from context_node.service.preparation import MessagePreparer, count_preamble
+from context_node.service.preparation import MessagePreparer, count_preamble, tools_in_force
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
@@ -128,7 +128,10 @@ class Compactions(Operations):
                 for message in messages
             ]
         config = context.meta.config
-        prepared_messages = await self.preparer.make(messages, config.tokenizer, model=config.model)
+        tools = tools_in_force(replica, config, context.preamble.tools)
+        prepared_messages = await self.preparer.make(
+            messages, config.tokenizer, model=config.model, tools=tools
+        )
         _check_replaced_files(context, request, prepared_messages)
         digests = b"".join(prepared.digest for prepared in prepared_messages)
         key = key_use(
@@ -227,8 +230,9 @@ class Compactions(Operations):
                 PutConfig(context_id, 0, self.rules, command.defaults), state.policies
             )
             new = first_config(command, state.policies)
+            tools = tools_in_force(replica, new, request.settings.tools or b"")
             prepared_messages = await self.preparer.make(
-                request.messages, new.tokenizer, model=new.model
+                request.messages, new.tokenizer, model=new.model, tools=tools
             )
             items = _to_items(prepared_messages)
         else:

@@ -88,7 +88,9 @@ from context_node.service.preparation import (
     count_open_cuts,
     count_policy,
     defaults_for,
+    defers,
     preamble_change,
+    tools_in_force,
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
@@ -149,10 +151,14 @@ class Writes(Operations):
             config = changed_config(context.meta.config, command, policies)
         tokenizer = config.tokenizer
         # If another request creates the context first, it has another basis than this empty one.
-        basis, items = Basis("", ""), None
+        basis, items, tools = Basis("", ""), None, b""
         if context is not None:
             basis = model_basis(context.meta.config)
-            if request.recount or _counts_differ(context.meta.config, config):
+            own = context.preamble.tools
+            old = tools_in_force(replica, context.meta.config, own)
+            tools = tools_in_force(replica, config, own if request.tools is None else request.tools)
+            loads_differ = tools != old and (defers(tools) or defers(old))
+            if request.recount or loads_differ or _counts_differ(context.meta.config, config):
                 basis = version_basis(context)
                 await reserve_memory(window_bytes(context))
                 await replica.load_window(context.id)
@@ -166,7 +172,7 @@ class Writes(Operations):
         if items is None:
             return command
         recounts = await self.preparer.recount(
-            items, tokenizer, config.model, keeps_given=not request.recount
+            items, tokenizer, config.model, tools, keeps_given=not request.recount
         )
         return replace(command, recounts=recounts)
 

@@ -45,8 +45,8 @@ CALLS_MAX = 16
 """Maximum number of calls that one append brings back. The results of others stay in the history
 only."""
 
-Recounter = Callable[[Sequence[Item], str, str], Awaitable[tuple[Recount, ...]]]
-"""Counts items for a tokenizer and a model."""
+Recounter = Callable[[Context, Sequence[Item]], Awaitable[tuple[Recount, ...]]]
+"""Counts items for the present model and tools of a context."""
 
 
 class WindowLoader:
@@ -211,7 +211,7 @@ class WindowLoader:
         ]
         if not meta.history.recounted_seq or not old:
             return ()
-        return await self._recount(old, meta.config.tokenizer, meta.config.model)
+        return await self._recount(context, old)
 
     async def _counted(self, context: Context, rows: list[StoredMessage]) -> list[StoredMessage]:
         old = [restored_item(row) for row in rows if row.seq <= context.meta.history.recounted_seq]

@@ -159,7 +159,9 @@ class OtherCount:
         if view.epoch != self._epoch:
             self._epoch, self._position, self._tokens = view.epoch, 0, 0
         meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
-        items = await _recounted(view.window.items_from(self._position), wanted, preparer)
+        items = await _recounted(
+            view.window.items_from(self._position), wanted, view.preamble, preparer
+        )
         if meta.window.preamble.digest != self._preamble[0]:
             sizes = await count_preamble(view.preamble, wanted.tokenizer)
             self._preamble = meta.window.preamble.digest, sizes
@@ -604,7 +606,7 @@ async def fitted_to_model(
         sizes = await count_preamble(view.preamble, wanted.tokenizer)
         last = Recounted(model, view.meta.window.preamble.digest, sizes, {})
     new = [item for item in view.window.items if item not in last.items]
-    fresh = dict(zip(new, await _recounted(new, wanted, preparer), strict=True))
+    fresh = dict(zip(new, await _recounted(new, wanted, view.preamble, preparer), strict=True))
     counted = {item: fresh.get(item) or last.items[item] for item in view.window.items}
     context.recounted = last = last._replace(items=counted)
     meta = _as_if(view.meta, wanted, sizes := last.sizes.sent_in(view.format))
@@ -627,10 +629,10 @@ def _is_own(config: Config, model: str) -> bool:
 
 
 async def _recounted(
-    items: Sequence[Item], wanted: Defaults, preparer: MessagePreparer
+    items: Sequence[Item], wanted: Defaults, preamble: Preamble, preparer: MessagePreparer
 ) -> list[Item]:
     counted = [item for item in items if item.kind != MARKER]
-    recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model))
+    recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model, preamble.tools))
     return await in_slices(
         item if item.kind == MARKER else recounted_item(item, [next(recounts)]) for item in items
     )
