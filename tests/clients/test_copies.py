@@ -1,18 +1,15 @@
-"""The Python client reuses the objects of earlier windows that the app has released."""
+"""Each window of the Python client is the app's own copy."""
 
 import copy
 import json
 import pickle
-import tracemalloc
 from collections.abc import Iterator
 from typing import Any
 
-import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contextstore.core import copies
 from contextstore.core.windows import CACHE_BYTES, WindowCache
 
 KEY = ("chat",)
@@ -97,21 +94,18 @@ def test_w8_a_window_is_right_and_shares_nothing_whatever_the_app_holds_or_chang
         use(held, data)
 
 
-def test_a_step_creates_only_the_messages_that_are_new_or_changed() -> None:
+@pytest.mark.parametrize(
+    "edit", [{"a": True, "b": 2}, {"a": 1.0, "b": 2}, {"b": 2, "a": 1}], ids=str
+)
+def test_w8_an_edit_that_python_finds_equal_does_not_reach_a_later_window(edit: Any) -> None:
     cache = WindowCache(CACHE_BYTES)
-    window = read(cache, 0, 1000 * [{"role": "user", "content": [{"type": "text", "text": "Hi"}]}])
-    for message in window["messages"]:
-        message.clear()
-    sizes_bytes = []
-    for kept in range(1000, 1005):
-        window["messages"][0]["cache_control"] = {"type": "ephemeral"}
-        tracemalloc.start()
-        window = read(cache, kept, [{"role": "user", "content": "More"}])
-        sizes_bytes.append(tracemalloc.get_traced_memory()[1])
-        tracemalloc.stop()
+    message = read(cache, 0, [{"a": 1, "b": 2}])["messages"][0]
+    message.clear()
+    message.update(edit)
+    del message
 
-    # The first step creates the second copy, and the next one repairs the first copy.
-    assert max(sizes_bytes[2:]) < sizes_bytes[0] / 5
+    for _ in range(3):
+        assert json.dumps(read(cache, 1, [])["messages"]) == '[{"a": 1, "b": 2}]'
 
 
 def test_segments_belong_to_the_app_and_take_no_room_in_the_cache() -> None:
@@ -120,37 +114,4 @@ def test_segments_belong_to_the_app_and_take_no_room_in_the_cache() -> None:
     patch = {"base": "b", "keep": {}, "messages": [], "segments": segments}
 
     assert cache.complete(KEY, cache.get(KEY), patch)["segments"] is segments
-    assert cache.size_bytes == 0
-
-
-def test_an_equal_part_that_the_app_puts_in_does_not_reach_a_later_window() -> None:
-    cache, own = WindowCache(CACHE_BYTES), ["Hi"]
-    read(cache, 0, [{"content": ["Hi"]}])["messages"][0]["content"] = own
-
-    for _ in range(2):
-        assert read(cache, 1, [])["messages"][0]["content"] is not own
-
-
-def test_a_value_that_cannot_be_compared_does_not_fail_a_later_window() -> None:
-    cache = WindowCache(CACHE_BYTES)
-    read(cache, 0, [{"content": "Hi"}])["messages"][0]["content"] = np.zeros(2)
-
-    for _ in range(2):
-        assert read(cache, 1, [])["messages"] == [{"content": "Hi"}]
-
-
-def test_a_new_message_replaces_one_that_python_finds_equal() -> None:
-    cache = WindowCache(CACHE_BYTES)
-    for _ in range(2):
-        read(cache, 0, [{"input": 1}])
-
-    assert read(cache, 0, [{"input": True}])["messages"][0]["input"] is True
-
-
-def test_nothing_is_reused_without_reference_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "_HAS_REFERENCE_COUNTS", False)
-    cache = WindowCache(CACHE_BYTES)
-    first = read(cache, 0, [{"content": "Hi"}])
-
-    for _ in range(2):
-        assert read(cache, 1, [])["messages"][0] is not first["messages"][0]
+    assert cache.size_bytes < len(segments)

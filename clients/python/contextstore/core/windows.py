@@ -3,43 +3,36 @@
     held = cache.get(key)
     body = cache.complete(key, held, patch)    # `patch` is the response to `base=held.base`
 
-The cache never hands out the objects that it has parsed, only copies of them (`copies.py`).
+The cache never hands out the objects that it has parsed, only copies of them: apps and SDKs change
+the messages that they get.
 """
 
 import marshal
 import random
 import threading
-from collections import defaultdict, deque
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from contextstore.core.copies import ListCopy, deep_copy
-
 CACHE_BYTES = 64 * 2**20
-_COPIES = 2
-"""Number of copies that a window has. They take turns, because an app usually holds its last window
-until it has the next one."""
-_CONTAINER_BYTES = 700
-"""What Python needs for a dictionary or a list and its copies, besides the text in it."""
+_CONTAINERS = (dict, list)
+_CONTAINER_BYTES = 350
+"""What Python needs for a dictionary or a list and its values, besides their text."""
 
 Key = tuple[Any, ...]
 """The id of a context, and then the options of a read."""
 
 
 class Held(NamedTuple):
-    """A window as a node sent it. Only `copies` changes, so concurrent calls can patch it."""
+    """A window as a node sent it. It never changes, so concurrent calls can patch it."""
 
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
     """The size of each element of a member. A member that is no list counts as one element."""
     size_bytes: int
-    copies: deque[defaultdict[str, ListCopy]]
-    """Copies of the lists in `members`, the least recently used first."""
 
 
-def _nothing() -> Held:
-    return Held("none", {}, {}, 0, deque(maxlen=_COPIES))
+_NOTHING = Held("none", {}, {}, 0)
 
 
 class WindowCache:
@@ -55,7 +48,7 @@ class WindowCache:
 
     def get(self, key: Key) -> Held | None:
         """The window that a request names as its base; None if the cache is off."""
-        return (self._windows.get(key) or _nothing()) if self._bytes_max else None
+        return (self._windows.get(key) or _NOTHING) if self._bytes_max else None
 
     def complete(self, key: Key, held: Held | None, patch: dict[str, Any]) -> dict[str, Any]:
         """The whole window from `held` and the response to its base. The caller owns it."""
@@ -71,18 +64,10 @@ class WindowCache:
             else:
                 members[name] = held.members[name][:count] + members[name]
                 text_bytes[name] = held.text_bytes[name][:count] + text_bytes[name]
-        with self._lock:
-            lists = held.copies.popleft() if len(held.copies) == _COPIES else defaultdict(ListCopy)
-        window |= {
-            name: lists[name].hand_out(value)
-            if value and isinstance(value, list)
-            else deep_copy(value, [])
-            for name, value in members.items()
-        }
-        size_bytes = sum(map(sum, text_bytes.values()))
-        size_bytes += _CONTAINER_BYTES * sum(each.container_count for each in lists.values())
-        held.copies.append(lists)
-        self._put(key, Held(base, members, text_bytes, size_bytes, held.copies))
+        copied: list[Any] = []
+        window |= _deep_copy(members, copied)
+        size_bytes = sum(map(sum, text_bytes.values())) + _CONTAINER_BYTES * len(copied)
+        self._put(key, Held(base, members, text_bytes, size_bytes))
         return window
 
     def forget(self, context_id: str) -> None:
@@ -105,6 +90,17 @@ class WindowCache:
     def _drop(self, key: Key) -> None:
         if held := self._windows.pop(key, None):
             self.size_bytes -= held.size_bytes
+
+
+def _deep_copy(container: Any, copied: list[Any]) -> Any:
+    """A copy of a JSON object or array that shares its strings. Appends each dictionary and list in
+    it to `copied`."""
+    made = container.copy()
+    for key, each in container.items() if type(container) is dict else enumerate(container):
+        if type(each) in _CONTAINERS:
+            copied.append(each)
+            made[key] = _deep_copy(each, copied)
+    return made
 
 
 def _text_bytes(member: Any) -> list[int]:
