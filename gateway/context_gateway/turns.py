@@ -115,7 +115,8 @@ class Turn:
         return min(max(default, self._request.body.max_output_tokens or 0), limit // 2)
 
     def _window_settings(self) -> Json:
-        """Without a limit, the context keeps its budget, which may be from an earlier refusal."""
+        """As arguments of `AsyncStore.context`. Without a limit, the context has its own budget,
+        which may be from an earlier refusal."""
         request = self._request
         settings: Json = {
             "model": request.model,
@@ -125,9 +126,9 @@ class Turn:
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
         if request.truncation == "disabled":
-            settings["token_budget"] = BUDGET_MAX
+            settings["budget"] = BUDGET_MAX
         elif self._limit:
-            settings["token_budget"] = min(self._limit - self._answer_room(self._limit), BUDGET_MAX)
+            settings["budget"] = min(self._limit - self._answer_room(self._limit), BUDGET_MAX)
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
@@ -140,7 +141,8 @@ class Turn:
                 "default_metadata": self._request.chat_metadata(),
                 "retention": UNANSWERED_RETENTION,
             }
-            await writes.configure(chain, settings | first | self._settings.policy_member())
+            own = {name: settings[name] for name in settings.keys() - {"budget"}}
+            await writes.configure(chain, own | first | self._settings.policy_member())
         self._stored = (
             chain,
             await writes.open_window(chain, place, settings),
@@ -151,6 +153,8 @@ class Turn:
 
     async def _preview(self, place: Place, budget: int | None = None) -> Window:
         settings = self._window_settings() | self._settings.policy_member()
+        if "budget" in settings:
+            settings["token_budget"] = settings.pop("budget")
         if self._limit and self._request.truncation == "auto":
             excess = self._tenant.excesses.get(self._request.model, 1.0)
             settings["token_budget"] = int(settings["token_budget"] / excess)
@@ -195,6 +199,7 @@ class Turn:
         return Overflow("Shorten the instructions, the tools or the last message.", self._limit)
 
     async def _refitted(self, place: Place, refused: Window, overflow: Overflow) -> Window:
+        was_known = self._limit is not None
         await self._learn_limit()
         budget = int(refused.used_tokens * BLIND_RETRY_SHARE)
         if self._limit and overflow.prompt_tokens:
@@ -208,8 +213,8 @@ class Turn:
                 self._tenant.excesses[self._request.model] = min(max(1.0, excess), EXCESS_MAX)
             return await self._preview(place, max(1, budget))
         (chain, opened), settings = self._stored, self._window_settings()
-        if self._limit is None:
-            settings["token_budget"] = max(1, budget)
+        if not was_known:  # The next request may reach a gateway that has not learned it.
+            await writes.change(chain, {"token_budget": settings.get("budget", max(1, budget))})
         opened = await writes.reopen_window(chain, opened, settings, None)
         if overflow.prompt_tokens:
             # The store takes the median of three reports. The excess is that of the refused window.
@@ -254,7 +259,7 @@ class Turn:
             return
         chain, opened = self._stored
         if is_new:
-            await writes.keep(chain)
+            await writes.change(chain, {"retention": None})
         record = Record(
             response=ended,
             parent_seq=opened.parent_seq,

@@ -333,12 +333,14 @@ def test_windows_of_a_surprising_size_are_logged(
     store: Store, caplog: pytest.LogCaptureFixture
 ) -> None:
     for number in range(2):
-        store.context(f"misspelt-{number}", model="gtp-5").append(QUESTION)
-    store.context("well-spelt", model="gpt-5").append(QUESTION)
+        store.context(f"misspelt-{number}", model="gtp-5").step("openai", QUESTION)
+    store.context("well-spelt", model="gpt-5").step("openai", QUESTION)
+    store.context("self-hosted", model="my-qwen", budget=4_000).step("openai", QUESTION)
     tight = store.context("tight", budget=20)
     tight.append({"role": "user", "content": "word " * 50})
     assert tight.window("openai").over_budget
-    unknown, large = [record.getMessage() for record in caplog.records]
+    unknown, self_hosted, large = [record.getMessage() for record in caplog.records]
+    assert "server's own limit" in self_hosted
     assert "'gtp-5'" in unknown and "give the context a budget" in unknown
     assert "tight has 55 tokens, but a budget of 20 (newest_unit)" in large
 

@@ -24,7 +24,7 @@ class Wire(httpx.HTTPTransport):
         self.loses_windows = self.refuses_reads = False
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        if self.refuses_reads and request.method == "GET":
+        if self.refuses_reads and request.url.path.endswith("/context"):
             return httpx.Response(503)
         response = super().handle_request(request)
         body = json.loads(response.read() or b"{}")

@@ -91,7 +91,7 @@ GOLDEN: list[tuple[Command, str]] = [
         SwitchBranch(
             "c", 1, RULES, NewHead(2, [], (StoredMessage(1, b"a", b"b"),), 5, 6), 7, 8, KEY
         ),
-        "9aa86272616e63682f31a163019401020304970290919501c40161c4016290c0050690c0070892a16bc4"
+        "9aa86272616e63682f31a163019401020304990290919501c40161c4016290c0050690c0c090070892a16bc4"
         "106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
     ),
     (
@@ -119,9 +119,9 @@ GOLDEN: list[tuple[Command, str]] = [
             KEY,
         ),
         (
-            "dc0012a57075742f31a16301940102030498cd2000c0c0aa6f3230306b5f62617365c0a0a00005cb"
+            "dc0016a57075742f31a16301940102030498cd2000c0c0aa6f3230306b5f62617365c0a0a00005cb"
             "3fe0000000000000cb3fd000000000000094a66c6173745f6ec4027b7dc0c0a174c4027b7d919500"
-            "019102909092a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0c0c0c0"
+            "019102909092a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc2c0c0c0c0c0c2a0c3"
         ),
     ),
     (
@@ -199,7 +199,7 @@ GOLDEN: list[tuple[Command, str]] = [
         PutPolicyCommand(1, RECORD),
         (
             "93ac706f6c6963792d7075742f31019fa17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb3f"
-            "d0000000000000aa6f3230306b5f62617365c30607c393c400c40094000000a0a0c0"
+            "d0000000000000aa6f3230306b5f62617365c30607c394c400c40094000000a092c0c0a0c0"
         ),
     ),
     (DeletePolicyCommand(1, "p"), ("93af706f6c6963792d64656c6574652f3101a170")),
@@ -207,8 +207,8 @@ GOLDEN: list[tuple[Command, str]] = [
         CopyPolicy(1, RECORD, {"t": Sizes(1, 2)}),
         (
             "94ad706f6c6963792d636f70792f31019fa17003a66c6173745f6ec4027b7d05cb3fe0000000000000cb"
-            "3fd0000000000000aa6f3230306b5f62617365c30607c393c400c40094000000a0a0c081a17494010200"
-            "a0"
+            "3fd0000000000000aa6f3230306b5f62617365c30607c394c400c40094000000a092c0c0a0c081a174"
+            "94010200a0"
         ),
     ),
     (

@@ -21,6 +21,7 @@ from context_node.contexts.api.results import (
     Put,
     Rewritten,
 )
+from context_node.contexts.compaction.limits import Limits
 from context_node.contexts.shard.branches import seqs_in
 from context_node.contexts.shard.commands import (
     Defaults,
@@ -43,6 +44,12 @@ pytestmark = pytest.mark.generated
 
 KINDS = {LIVE: "live", SUMMARY: "summary", MARKER: "marker"}
 seeds = st.integers(0, 2**32 - 1)
+
+
+@pytest.fixture(autouse=True)
+def _no_refills(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The model describes the state machine. A refill is the leader's work (`test_refills.py`)."""
+    monkeypatch.setattr(Limits, "match", lambda *_: True)
 
 
 def _plain(rng: Random, *sizes: int) -> list[Message]:

@@ -185,35 +185,26 @@ def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
     assert not [*store.list(name, status="any")]
 
 
-@pytest.mark.parametrize("route", ["PUT", "switch"])
-def test_a_window_has_its_own_instructions_if_a_response_shows_another_gateways_write(
-    gateway: Gateway, node: RunningNode, keys: dict[str, str], route: str
+def test_a_window_has_its_own_instructions_if_another_gateway_writes_after_its_switch(
+    gateway: Gateway, node: RunningNode, keys: dict[str, str]
 ):
-    name, others = context_of(gateway.ask("One")), [{"instructions": "Theirs"}]
+    name, others = context_of(gateway.ask("One")), ["Theirs"]
 
     class Overtaken(httpx.AsyncHTTPTransport):
-        """The node applies another PUT before it describes the context."""
-
         async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-            response = await super().handle_async_request(request)
-            written = "PUT" if request.url.path.endswith(name) else "switch"
-            if not others or request.method == "GET" or written != route:
-                return response
-            await response.aclose()
-            async with AsyncStore(node.url, keys["acme"]) as other:
-                info = await other.request("PUT", f"/v1/contexts/acme:{name}", others.pop())
-            return httpx.Response(200, json=info)
+            if others and request.url.path.endswith("/context"):
+                async with AsyncStore(node.url, keys["acme"], prefix="acme:") as other:
+                    await other.context(name, instructions=others.pop()).window("openai")
+            return await super().handle_async_request(request)
 
     async def read() -> Window:
         http = httpx.AsyncClient(transport=Overtaken())
         async with AsyncStore(node.url, keys["acme"], prefix="acme:", http=http) as client:
             chain = Chain(Tenant(client, "acme:", has_key=True), name)
-            settings = {"instructions": "Mine"}
-            if route == "PUT":
-                place = Place(chain, 0, [{"type": "message", "role": "user", "content": "Two"}], "")
-                return (await writes.open_window(chain, place, settings)).window
             opened = writes.Opened(0, 1, Window({}), [])
-            return (await writes.reopen_window(chain, opened, settings, None)).window
+            return (
+                await writes.reopen_window(chain, opened, {"instructions": "Mine"}, None)
+            ).window
 
     assert asyncio.run(read()).messages[0]["content"] == "Mine" and not others
 
@@ -230,12 +221,12 @@ def test_a_window_has_its_own_settings_also_where_others_leave_the_version_as_it
     gateway: Gateway, node: RunningNode, keys: dict[str, str], said: tuple[str, ...], theirs: Json
 ):
     name = gateway.http.post("/conversations", json={"items": [*map(user, said)]}).json()["id"]
-    settings = {"instructions": "Mine", "model": "qwen3", "token_budget": 2_000}
+    settings = {"instructions": "Mine", "model": "qwen3", "budget": 2_000}
 
     async def read() -> Window:
         async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
             chain = Chain(Tenant(client, "acme:", has_key=True), name)
-            await writes.configure(chain, settings)
+            await client.context(name, **settings).window("openai")
             await client.request("PUT", chain.path, theirs)
             place = Place(chain, len(said), [{"type": "message", **user("Two")}], "")
             return (await writes.open_window(chain, place, settings)).window

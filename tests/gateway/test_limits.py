@@ -50,8 +50,18 @@ def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
     for refused in (outgrown, long):
         assert error_of(refused) == (400, "context_length_exceeded")
         assert "4000 tokens" in refused.text
-    assert model.refusals == 1
+    assert model.refusals == 2
     assert gateway.ask("More", last)["status"] == "completed"
+
+
+def test_w12_a_turn_with_less_room_does_not_shrink_the_later_ones(gateway: Gateway, model: Model):
+    last = chat(gateway, 14)[-1]
+    last = gateway.ask("A title?", last, instructions="Be brief. " * 500)
+    assert "Question 0:" not in str(model.said())
+
+    gateway.ask("More", last)
+
+    assert "Question 0:" in str(model.said())
 
 
 def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(

@@ -83,7 +83,7 @@ async def test_w1_they_take_their_room_at_once_and_the_oldest_messages_leave(
 
         context = await put(api, instructions=None)
         assert "instructions" not in context and context["tools"] == TOOLS
-        assert context["used_tokens"] == messages + now["tools_tokens"]
+        assert messages + now["tools_tokens"] < context["used_tokens"] <= 1_000, "W12"
 
 
 async def test_settings_that_leave_no_room_are_refused(tmp_path: Path) -> None:

@@ -128,7 +128,7 @@ async def test_the_policy_and_the_request_decide_which_questions_recall(
 
 async def test_a_named_policy_recalls_and_shows_its_settings() -> None:
     async with chat(None) as api:
-        body = {"strategy": "agent", "recall": {"tokens": 100}}
+        body = {"strategy": "last_n", "recall": {"tokens": 100}}
         shown = (await api.call("PUT", "/v1/policies/p", body)).json["recall"]
         await api.call("PUT", CHAT, {"policy": {"ref": "p"}})
 

@@ -58,6 +58,12 @@ BUGS = {
     "a past window keeps text that was made from an erased message": Bug(
         "H8", 2, "if extents != old.extents:", "if False:"
     ),
+    "a window does not grow back": Bug(
+        "W12",
+        1,
+        "        if needs_refill:\n            with",
+        "        if False:\n            with",
+    ),
     "a fork copies the text of another branch": Bug(
         "H8", 11, "row if row.seq in branch else omitted(row)", "row"
     ),

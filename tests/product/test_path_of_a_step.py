@@ -8,7 +8,7 @@ from types import FrameType
 from support.nodes.running_nodes import BY_HAND, run
 from support.nodes.served_nodes import Served, served
 
-FILES_MAX = 60
+FILES_MAX = 62
 WARM_UP_STEPS = 20
 
 

@@ -138,7 +138,8 @@ class AsyncStore:
 
             chat = store.context("chat-42", model="gpt-5.2", policy={"strategy": "last_n"})
 
-        Settings that differ from the stored ones are sent before the first append or window.
+        Each append and each window of this object has these settings, whatever other calls ask for.
+        What it leaves out is the context's own: from `update`, or from the call that created it.
 
         Args:
             id: 1 to 256 characters from `A-Z a-z 0-9 . _ : ~ @ -`.
@@ -146,7 +147,7 @@ class AsyncStore:
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
             trigger: The share of the budget above which the window is compacted, in (0, 1].
-            policy: The name of a policy, or a strategy with its config.
+            policy: The name of a stored policy, or a strategy such as `{"strategy": "agent"}`.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
             model: The model that gets the windows. It decides how tokens are counted.
@@ -170,7 +171,7 @@ class AsyncStore:
             family=model_family,
             retention=retention,
         )
-        return AsyncContext(self, id, settings, model)
+        return AsyncContext(self, id, settings)
 
     async def list(
         self,
@@ -467,19 +468,15 @@ class AsyncContext:
     window. Writes to a deleted context raise `Deleted`.
     """
 
-    def __init__(
-        self, store: AsyncStore, id: str, settings: Mapping[str, Any], model: str | None
-    ) -> None:
+    def __init__(self, store: AsyncStore, id: str, settings: Mapping[str, Any]) -> None:
         self.id = id
         self._store = store
-        self._model = model
         common = store._shared
         self._calls = ContextCalls(
             common.exchange,
             common.prefix,
             id,
             settings,
-            common.applied,
             common.windows,
             common.saved,
         )
@@ -495,6 +492,7 @@ class AsyncContext:
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
         recall: bool | None = None,
+        create: bool | None = None,
     ) -> Appended:
         """Append messages, all or none (`POST /contexts/{id}/messages`).
 
@@ -514,9 +512,11 @@ class AsyncContext:
                 They become an alternative to it. It stays in the history, on another branch.
             recall: Whether a question gets the earlier messages that match it. By default the
                 policy decides.
+            create: Whether a missing context is created. By default it is, but not by the answer
+                to a window: a chat that is erased while the model writes stays erased.
 
         Raises:
-            NotFound: The context was purged since `window` was read. It stays purged.
+            NotFound: The messages are an answer, and their context was purged.
             NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.
@@ -533,6 +533,7 @@ class AsyncContext:
                 parent=parent,
                 replaces=replaces,
                 recall=recall,
+                create=create,
             )
         )
 
@@ -548,15 +549,15 @@ class AsyncContext:
         explain: bool = False,
         segments: bool = True,
     ) -> Window:
-        """The input for the model, as the arguments of its SDK (`GET /contexts/{id}/context`).
+        """The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
 
             await openai.chat.completions.create(model="gpt-5.2", **await chat.window("openai"))
 
         Args:
             format: `openai`, `openai-responses`, `anthropic`, `gemini`, `bedrock`, `langchain`,
                 `parts` (as stored), or another one of `docs/using/formats.md`.
-            model: The model that gets the window; by default that of the context. The window is
-                fitted to another one that takes less.
+            model: The model that gets the window; by default that of the settings. The window is
+                fitted to one that takes less, and grows for a larger one unless a budget is set.
             model_family: The real name of `model` if that is an alias.
             budget: A smaller budget in tokens, for this window only.
             if_version: The version that the window must have.
@@ -569,7 +570,7 @@ class AsyncContext:
             NotFound: The context has not begun.
             Conflict: The window does not have `if_version`.
         """
-        read = WindowRead(format, model or self._model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments)
         return await self._store._run(self._calls.window(read, if_version, at_version, explain))
 
     async def step(
@@ -589,6 +590,7 @@ class AsyncContext:
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
         recall: bool | None = None,
+        create: bool | None = None,
     ) -> Window:
         """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
 
@@ -601,7 +603,7 @@ class AsyncContext:
         Raises:
             WindowNotRead: The messages are appended, but there is no window.
         """
-        read = WindowRead(format, model or self._model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments)
         return await self._store._run(
             self._calls.step(
                 messages,
@@ -615,6 +617,7 @@ class AsyncContext:
                 parent=parent,
                 replaces=replaces,
                 recall=recall,
+                create=create,
             )
         )
 
@@ -693,7 +696,7 @@ class AsyncContext:
             NotFound: No message has this seq or id.
         """
         calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
-        turn = AsyncTurn(self._store, calls, self._model)
+        turn = AsyncTurn(self._store, calls)
         try:
             await self._store._run(turn._calls.begin())
         except BaseException as error:
@@ -898,7 +901,8 @@ class AsyncContext:
 
             await chat.update(budget=50_000, metadata={"agent": "Billing"})
 
-        The arguments are those of `AsyncStore.context`. In `metadata`, None removes a field.
+        The arguments are those of `AsyncStore.context`. They become the context's own, and replace
+        those of this object. In `metadata`, None removes a field.
         """
         settings = build_settings(
             model,
@@ -975,7 +979,8 @@ class AsyncContext:
             Conflict: Another context has this id.
         """
         id = await self._store._run(self._calls.fork(seq, id, metadata))
-        return AsyncContext(self._store, id, {}, self._model)
+        settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
+        return AsyncContext(self._store, id, settings)
 
     async def preview_compact(
         self,
@@ -1116,9 +1121,8 @@ class AsyncTurn:
     If the block fails or is cancelled, another try of the question can go on at once.
     """
 
-    def __init__(self, store: AsyncStore, calls: TurnCalls, model: str | None) -> None:
+    def __init__(self, store: AsyncStore, calls: TurnCalls) -> None:
         self._store = store
-        self._model = model
         self._calls = calls
 
     @property
@@ -1172,7 +1176,7 @@ class AsyncTurn:
     ) -> Window:
         """As `append`, and return the next window. The arguments and further errors are those of
         `AsyncContext.step`."""
-        read = WindowRead(format, model or self._model, model_family, budget)
+        read = WindowRead(format, model, model_family, budget)
         return await self._store._run(self._calls.step(messages, read, window))
 
     async def leave(self) -> None:

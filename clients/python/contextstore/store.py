@@ -135,7 +135,8 @@ class Store:
 
             chat = store.context("chat-42", model="gpt-5.2", policy={"strategy": "last_n"})
 
-        Settings that differ from the stored ones are sent before the first append or window.
+        Each append and each window of this object has these settings, whatever other calls ask for.
+        What it leaves out is the context's own: from `update`, or from the call that created it.
 
         Args:
             id: 1 to 256 characters from `A-Z a-z 0-9 . _ : ~ @ -`.
@@ -143,7 +144,7 @@ class Store:
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
             trigger: The share of the budget above which the window is compacted, in (0, 1].
-            policy: The name of a policy, or a strategy with its config.
+            policy: The name of a stored policy, or a strategy such as `{"strategy": "agent"}`.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
             model: The model that gets the windows. It decides how tokens are counted.
@@ -167,7 +168,7 @@ class Store:
             family=model_family,
             retention=retention,
         )
-        return Context(self, id, settings, model)
+        return Context(self, id, settings)
 
     def list(
         self,
@@ -461,19 +462,15 @@ class Context:
     window. Writes to a deleted context raise `Deleted`.
     """
 
-    def __init__(
-        self, store: Store, id: str, settings: Mapping[str, Any], model: str | None
-    ) -> None:
+    def __init__(self, store: Store, id: str, settings: Mapping[str, Any]) -> None:
         self.id = id
         self._store = store
-        self._model = model
         common = store._shared
         self._calls = ContextCalls(
             common.exchange,
             common.prefix,
             id,
             settings,
-            common.applied,
             common.windows,
             common.saved,
         )
@@ -489,6 +486,7 @@ class Context:
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
         recall: bool | None = None,
+        create: bool | None = None,
     ) -> Appended:
         """Append messages, all or none (`POST /contexts/{id}/messages`).
 
@@ -508,9 +506,11 @@ class Context:
                 They become an alternative to it. It stays in the history, on another branch.
             recall: Whether a question gets the earlier messages that match it. By default the
                 policy decides.
+            create: Whether a missing context is created. By default it is, but not by the answer
+                to a window: a chat that is erased while the model writes stays erased.
 
         Raises:
-            NotFound: The context was purged since `window` was read. It stays purged.
+            NotFound: The messages are an answer, and their context was purged.
             NotFound: There is no message `parent` or `replaces`.
             Conflict: A condition fails, or an id or the key was used for other content.
             TooLarge: A message or the batch exceeds a limit of the server.
@@ -527,6 +527,7 @@ class Context:
                 parent=parent,
                 replaces=replaces,
                 recall=recall,
+                create=create,
             )
         )
 
@@ -542,15 +543,15 @@ class Context:
         explain: bool = False,
         segments: bool = True,
     ) -> Window:
-        """The input for the model, as the arguments of its SDK (`GET /contexts/{id}/context`).
+        """The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
 
             openai.chat.completions.create(model="gpt-5.2", **chat.window("openai"))
 
         Args:
             format: `openai`, `openai-responses`, `anthropic`, `gemini`, `bedrock`, `langchain`,
                 `parts` (as stored), or another one of `docs/using/formats.md`.
-            model: The model that gets the window; by default that of the context. The window is
-                fitted to another one that takes less.
+            model: The model that gets the window; by default that of the settings. The window is
+                fitted to one that takes less, and grows for a larger one unless a budget is set.
             model_family: The real name of `model` if that is an alias.
             budget: A smaller budget in tokens, for this window only.
             if_version: The version that the window must have.
@@ -563,7 +564,7 @@ class Context:
             NotFound: The context has not begun.
             Conflict: The window does not have `if_version`.
         """
-        read = WindowRead(format, model or self._model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments)
         return self._store._run(self._calls.window(read, if_version, at_version, explain))
 
     def step(
@@ -583,6 +584,7 @@ class Context:
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
         recall: bool | None = None,
+        create: bool | None = None,
     ) -> Window:
         """`append` and then `window`, in one request (`POST /contexts/{id}/messages`).
 
@@ -595,7 +597,7 @@ class Context:
         Raises:
             WindowNotRead: The messages are appended, but there is no window.
         """
-        read = WindowRead(format, model or self._model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments)
         return self._store._run(
             self._calls.step(
                 messages,
@@ -609,6 +611,7 @@ class Context:
                 parent=parent,
                 replaces=replaces,
                 recall=recall,
+                create=create,
             )
         )
 
@@ -687,7 +690,7 @@ class Context:
             NotFound: No message has this seq or id.
         """
         calls = TurnCalls(self._calls, question, answer_s, replaces, regenerate, recall)
-        turn = Turn(self._store, calls, self._model)
+        turn = Turn(self._store, calls)
         try:
             self._store._run(turn._calls.begin())
         except BaseException as error:
@@ -888,7 +891,8 @@ class Context:
 
             chat.update(budget=50_000, metadata={"agent": "Billing"})
 
-        The arguments are those of `Store.context`. In `metadata`, None removes a field.
+        The arguments are those of `Store.context`. They become the context's own, and replace
+        those of this object. In `metadata`, None removes a field.
         """
         settings = build_settings(
             model,
@@ -965,7 +969,8 @@ class Context:
             Conflict: Another context has this id.
         """
         id = self._store._run(self._calls.fork(seq, id, metadata))
-        return Context(self._store, id, {}, self._model)
+        settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
+        return Context(self._store, id, settings)
 
     def preview_compact(
         self,
@@ -1106,9 +1111,8 @@ class Turn:
     If the block fails or is cancelled, another try of the question can go on at once.
     """
 
-    def __init__(self, store: Store, calls: TurnCalls, model: str | None) -> None:
+    def __init__(self, store: Store, calls: TurnCalls) -> None:
         self._store = store
-        self._model = model
         self._calls = calls
 
     @property
@@ -1162,7 +1166,7 @@ class Turn:
     ) -> Window:
         """As `append`, and return the next window. The arguments and further errors are those of
         `Context.step`."""
-        read = WindowRead(format, model or self._model, model_family, budget)
+        read = WindowRead(format, model, model_family, budget)
         return self._store._run(self._calls.step(messages, read, window))
 
     def leave(self) -> None:

@@ -14,12 +14,18 @@ import type {
   WindowResponse,
 } from "./api.js";
 import { findChanges, type Saved, snapshot } from "./deltas.js";
-import { type ContextStoreError, NotFound, Unavailable, WindowNotRead } from "./errors.js";
+import {
+  Conflict,
+  type ContextStoreError,
+  NotFound,
+  Unavailable,
+  WindowNotRead,
+} from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, type FollowOptions } from "./following.js";
 import { encode, extractMessages, withBytes } from "./messages.js";
 import { type SearchResults, searchQuery, toResults } from "./search.js";
-import { differs, fingerprint, toApiFields, type Settings, warnOnce } from "./settings.js";
+import { hashIfLarge, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
 import { Turn, type TurnOptions } from "./turn.js";
 import {
@@ -52,6 +58,11 @@ export interface AppendOptions {
   replaces?: number | string;
   /** Whether a question gets the earlier messages that match it. By default the policy decides. */
   recall?: boolean;
+  /**
+   * Whether a missing context is created. By default it is, but not by the answer to a window: a
+   * chat that is erased while the model writes stays erased.
+   */
+  create?: boolean;
 }
 
 /** A branch, by one seq or message id. */
@@ -133,8 +144,10 @@ export type Page<F extends Format = "parts"> = Omit<MessagesResponse, "messages"
  */
 export class Context {
   private readonly path: string;
-  private readonly model: string | undefined;
-  private readonly settings: Record<string, unknown>;
+  private settings: Record<string, unknown>;
+  private hash: string | undefined;
+  /** Whether a model may be working on a window of this object. */
+  private hasRead = false;
 
   /** @internal */
   constructor(
@@ -149,7 +162,6 @@ export class Context {
       throw new TypeError(`The id of a context is a text such as "chat-42", not ${String(id)}.`);
     }
     this.path = `/v1/contexts/${encodeURIComponent(shared.prefix + id)}`;
-    this.model = settings.model;
     this.settings = toApiFields(settings);
   }
 
@@ -163,7 +175,7 @@ export class Context {
    *   text, only that text is sent.
    * @returns The `seq` of the last message, and the new `version`.
    * @throws `Conflict` if a condition fails, or an id or the key was used for other content.
-   * @throws `NotFound` with a `window`, if the context was purged since. It stays purged.
+   * @throws `NotFound` if the messages are an answer, and their context was purged.
    * @throws `TooLarge` if a message or the batch exceeds a limit of the server.
    * @throws `TypeError` for something that is no message, and for an unknown option.
    */
@@ -207,7 +219,7 @@ export class Context {
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
     const { window, format, ifVersion, ifSeq, key = newKey(), tokenCount, ...rest } = options;
-    const { parent, replaces, recall, ...others } = rest;
+    const { parent, replaces, recall, create, ...others } = rest;
     for (const name in others) {
       throw new TypeError(`append has no option ${name}. Several messages are a list: [one, two].`);
     }
@@ -215,11 +227,15 @@ export class Context {
     const saved = this.shared.saved.take(this.id, first);
     const next = found.length === 1 && (saved || first?.open) ? snapshot(first) : undefined;
     // An answer must not bring back a context that was purged while the model wrote it.
-    const mayCreate = !window;
-    await this.configure(mayCreate);
-    const request = this.request("POST", "/messages", {
-      // With settings, only `configure` may create it.
-      query: { create: mayCreate && !hasAny(this.settings) ? "true" : undefined, format, recall },
+    const mayCreate = create ?? !window;
+    const isInDoubt = mayCreate && !create && (this.hasRead || "usage" in found.at(-1)!);
+    const request = {
+      query: {
+        create: mayCreate || undefined,
+        unless_answer: isInDoubt || undefined,
+        format,
+        recall,
+      },
       body: {
         ...(found.length > 1 ? { messages: found } : { message: next?.form ?? first }),
         window_version: window?.version,
@@ -230,11 +246,12 @@ export class Context {
         replaces,
       },
       key,
-    });
+    };
     const isPlain =
       (options.key ?? ifVersion ?? ifSeq ?? asked) === undefined && saved?.format === format;
     const grown = isPlain && saved && next && (await this.sendDelta(saved, next.form, window));
-    const result = grown || (await this.sendWhole(request, mayCreate));
+    const result: AppendResponse =
+      grown || read(await this.postWithSettings("/messages", request, asked !== undefined));
     if (next?.form.open)
       this.shared.saved.put(this.id, { ...next, format, version: result.version });
     return result;
@@ -265,21 +282,8 @@ export class Context {
     }
   }
 
-  private async sendWhole(request: Request, mayCreate: boolean): Promise<AppendResponse> {
-    const { exchange, applied } = this.shared;
-    try {
-      return read(await exchange.send(request));
-    } catch (error) {
-      if (!(error instanceof NotFound && mayCreate && hasAny(this.settings))) throw error;
-      // The context was purged since its settings were sent.
-      applied.delete(this.id);
-      await this.configure(true);
-      return read(await exchange.send(request));
-    }
-  }
-
   /**
-   * The input for the model, as the arguments of its SDK (`GET /contexts/{id}/context`).
+   * The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
    *
    *     const window = await chat.window("openai");
    *     await openai.chat.completions.create({ model, ...window.request });
@@ -294,7 +298,6 @@ export class Context {
 
   /** @internal As `window`, without its warning. */
   async readWindow<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
-    await this.configure();
     const { fields, key, held } = this.prepareRead(format, options);
     const query = {
       ...fields,
@@ -303,15 +306,23 @@ export class Context {
       explain: options.explain ? "true" : undefined,
       base: held?.base,
     };
-    const patch = read(await this.send("GET", "/context", { query }));
+    const response = await (options.atVersion === undefined
+      ? this.postWithSettings("/context", { query }, true)
+      : this.send("GET", "/context", { query }));
+    const patch = read(response);
     return toWindow(format, this.shared.windows.complete(key, held, patch));
   }
 
   /** The fields of the API that say which window is wanted, and what the cache has of it. */
   private prepareRead(format: Format, options: WindowOptions) {
+    if (typeof format !== "string") {
+      throw new TypeError(
+        'The first argument is the format of the window, as in step("openai", message).',
+      );
+    }
     const fields = {
       format,
-      model: options.model ?? this.model,
+      model: options.model ?? (this.settings.model as string | undefined),
       model_family: options.modelFamily,
       budget_tokens: options.budget,
       segments: options.segments,
@@ -323,6 +334,8 @@ export class Context {
   }
 
   private warned<F extends Format>(window: Window<F>): Window<F> {
+    this.hasRead = true;
+    window.warnings?.forEach(warnOnce);
     if (window.over_budget) {
       const { used_tokens, token_budget, over_budget_reason } = window;
       console.warn(
@@ -343,7 +356,6 @@ export class Context {
    * @throws `NotFound` if there is no such context or message.
    */
   async switchBranch({ ifSeq, ...choice }: BranchOptions): Promise<ContextResponse> {
-    await this.configure();
     const body = { ...choice, if_seq: ifSeq };
     return this.shared.withoutPrefix(read(await this.write("PUT", "/branch", body)));
   }
@@ -483,7 +495,6 @@ export class Context {
    * @throws `NotFound` if the context has not begun.
    */
   async info(): Promise<ContextResponse> {
-    await this.configure();
     return this.shared.withoutPrefix(read(await this.send("GET", "")));
   }
 
@@ -492,13 +503,16 @@ export class Context {
    *
    *     await chat.update({ budget: 50_000, metadata: { agent: "Billing" } });
    *
-   * @param settings - In `metadata`, null removes a field.
+   * @param settings - They become the context's own, and replace those of this object. In
+   *   `metadata`, null removes a field.
    */
   async update(settings: Settings = {}): Promise<ContextResponse> {
     const { metadata, ...others } = toApiFields(settings);
     const updated = await this.write("PUT", "", others);
-    // What is remembered was sent to a purged context with this id.
-    if (updated.response.status === 201) this.shared.applied.delete(this.id);
+    // Otherwise the next call would override the new values with its old ones.
+    const stale = [...Object.keys(others), ...(others.model ? ["model_family"] : [])];
+    const kept = Object.entries(this.settings).filter(([name]) => !stale.includes(name));
+    [this.settings, this.hash] = [Object.fromEntries(kept), undefined];
     const last = metadata ? await this.write("PATCH", "/metadata", { metadata }) : updated;
     return this.shared.withoutPrefix(read(last));
   }
@@ -544,8 +558,10 @@ export class Context {
       options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
     const body = { ...options, ...name };
     const { id } = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
-    this.shared.applied.delete(id); // A purged context may have had this id.
-    return new Context(this.shared, id, { model: this.model });
+    const fork = new Context(this.shared, id, {});
+    const { metadata, ...settings } = this.settings;
+    fork.settings = settings;
+    return fork;
   }
 
   /**
@@ -687,7 +703,7 @@ export class Context {
     } catch (error) {
       if (!isMissing(error)) throw error; // One that does not exist is deleted already.
     }
-    this.shared.applied.delete(this.id);
+    this.hasRead = false;
     this.shared.windows.forget(this.id);
     this.shared.saved.forget(this.id);
   }
@@ -699,10 +715,9 @@ export class Context {
       "media"
     > = {},
   ): Promise<WindowResponse> {
-    await this.configure();
     const { ifVersion: if_version, budgetTokens: budget_tokens, explain, media } = options;
     const query = { if_version, budget_tokens, explain: explain ? "true" : undefined, media };
-    return read(await this.send("GET", "/context", { query }));
+    return read(await this.postWithSettings("/context", { query }, true));
   }
 
   /** The newest messages. `offset` skips some from the end. For a chat screen, `page` is better. */
@@ -732,29 +747,22 @@ export class Context {
     };
   }
 
-  /** Send the settings that the context does not have yet. */
-  private async configure(mayCreate = false): Promise<void> {
-    const { settings, id } = this;
-    const { applied } = this.shared;
-    const wanted = fingerprint(settings);
-    if (!hasAny(settings) || applied.get(id) === wanted) return;
-    let present: any;
+  /**
+   * Send a request with the settings. Large ones follow only if the node asks for them. No settings
+   * stand for the context's own, which matters only if a window `isNeeded`.
+   */
+  private async postWithSettings(path: string, options: RequestOptions, isNeeded: boolean) {
+    const { metadata, ...others } = this.settings;
+    const post = (more: object) =>
+      this.send("POST", path, { ...options, body: { ...options.body, ...more } });
+    if (!isNeeded && !hasAny(this.settings)) return post({});
+    const settings_hash = (this.hash ??= hashIfLarge(this.settings)) || undefined;
     try {
-      present = read(await this.send("GET", ""));
+      if (settings_hash) return await post({ settings_hash });
     } catch (error) {
-      if (!isMissing(error)) throw error;
-      if (!mayCreate) return; // The call itself reports it.
+      if (!(error instanceof Conflict && error.code === "settings_needed")) throw error;
     }
-    if (present && present.status !== "active") return; // A PUT would restore a deleted context.
-    const { metadata, ...others } = settings;
-    const lacks = (name: string) => !Object.hasOwn(present.metadata, name);
-    if (!present || differs(others, present) || Object.keys(metadata ?? {}).some(lacks)) {
-      // All together, as a model without a budget would bring its own.
-      present = read(await this.write("PUT", "", { ...others, default_metadata: metadata }));
-    }
-    const { model, token_budget } = settings;
-    if (model && !token_budget) warnOnce(present);
-    this.shared.remember(id, wanted);
+    return post({ settings_hash, settings: { ...others, default_metadata: metadata } });
   }
 }
 

@@ -1,6 +1,5 @@
 /** The settings of a context. */
 
-import type { ContextResponse } from "./api.js";
 import type { Policy } from "./policies.js";
 import { type Tools, toolsAsJson } from "./tools.js";
 
@@ -16,7 +15,7 @@ export interface Settings {
   budget?: number;
   /** The share of the budget above which the window is compacted, in (0, 1]. */
   trigger?: number;
-  /** The name of a policy, or a strategy with its config. */
+  /** The name of a stored policy, or a strategy such as `{ strategy: "agent" }`. */
   policy?: string | Policy;
   /**
    * JSON values, at most 16 KiB. `store.context` sets only fields that the context lacks, so it
@@ -54,16 +53,13 @@ export function toApiFields(settings: Settings): Record<string, unknown> {
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined));
 }
 
-/** Whether a field of a context has another value. */
-export function differs(wanted: object, present: any): boolean {
-  return Object.entries(wanted).some(
-    ([name, value]) => JSON.stringify(value) !== JSON.stringify(present[name] ?? null),
-  );
-}
+/** A request first names longer settings, and those with tools, by their hash alone. */
+const INLINE_CHARS_MAX = 2048;
 
-/** A short stand-in for settings, which may have 50 kB of tools: two FNV-1a hashes of their JSON. */
-export function fingerprint(settings: object): string {
+/** Two FNV-1a hashes of the JSON of settings. Empty if they are small enough for each request. */
+export function hashIfLarge(settings: Record<string, unknown>): string {
   const text = JSON.stringify(settings);
+  if (!settings.tools && text.length <= INLINE_CHARS_MAX) return "";
   let [first, second] = [0x811c9dc5, text.length];
   for (let at = 0; at < text.length; at++) {
     first = Math.imul(first ^ text.charCodeAt(at), 0x01000193);
@@ -74,10 +70,13 @@ export function fingerprint(settings: object): string {
 
 const warned = new Set<string>();
 
-/** Say once what the server has to say about a context's model. */
-export function warnOnce({ warnings = [] }: ContextResponse): void {
-  const text = warnings.join(" ");
-  if (!text || warned.has(text)) return;
+/** Number of warnings that are remembered, so that each is shown once. */
+const WARNED_MAX = 100;
+
+/** Say once what the server has to say about a window. */
+export function warnOnce(text: string): void {
+  if (warned.has(text)) return;
+  if (warned.size >= WARNED_MAX) warned.clear();
   warned.add(text);
   console.warn(`contextstore: ${text}`);
 }

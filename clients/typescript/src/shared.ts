@@ -5,12 +5,7 @@ import type { WindowCache } from "./cache.js";
 import { SavedForms } from "./deltas.js";
 import type { Exchange } from "./exchange.js";
 
-/** Number of contexts whose settings a client remembers, so that it does not send them again. */
-const APPLIED_MAX = 10_000;
-
 export class Shared {
-  /** A fingerprint of the settings of each context that need not be sent again. */
-  readonly applied = new Map<string, string>();
   readonly saved = new SavedForms();
 
   constructor(
@@ -27,10 +22,5 @@ export class Shared {
     const own = (id: string) => (id.startsWith(prefix) ? id.slice(prefix.length) : id);
     const { id, forked_from: source } = context;
     return { ...context, id: own(id), forked_from: source && { ...source, id: own(source.id) } };
-  }
-
-  remember(id: string, settings: string): void {
-    if (this.applied.size >= APPLIED_MAX) this.applied.clear();
-    this.applied.set(id, settings);
   }
 }

@@ -120,8 +120,9 @@ export class Store {
    *     const chat = store.context("chat-42", { budget: 50_000, policy: { strategy: "last_n" } });
    *
    * @param id - 1 to 256 characters from `A-Z a-z 0-9 . _ : ~ @ -`.
-   * @param settings - Those that differ from the stored ones are sent before the first append or
-   *   window.
+   * @param settings - Each append and each window of this object has them, whatever other calls
+   *   ask for. What they leave out is the context's own: from `update`, or from the call that
+   *   created it.
    * @throws `TypeError` if the id is empty, no text, `.` or `..`.
    */
   context(id: string, settings: Settings = {}): Context {

@@ -61,15 +61,10 @@ class Chain:
         self.path = f"/v1/contexts/{quote(tenant.prefix + chain_id, safe='')}"
         self.turn = tenant.turns.setdefault(chain_id, asyncio.Lock())
 
-    @property
-    def known(self) -> Known | None:
-        return self.tenant.known.get(self.id)
-
-    def remember(self, known: Known | None) -> None:
+    def remember(self, known: Known) -> None:
         chains = self.tenant.known
         chains.pop(self.id, None)
-        if known is not None:
-            chains[self.id] = known
+        chains[self.id] = known
         if len(chains) > CHAINS_MAX:
             del chains[next(iter(chains))]
 
@@ -142,9 +137,8 @@ class Chain:
         if not window.body["rewritten_version"]:
             return False
         explained = await self.context.window("parts", at_version=window.version, explain=True)
-        return any(
-            each.get("reason") in ("trigger", "items", "bytes") for each in explained.explanation
-        )
+        reasons = "trigger", "items", "bytes", "configuration"
+        return any(each.get("reason") in reasons for each in explained.explanation)
 
     async def output(self, stored: Stored) -> list[Json]:
         """The items of a response that are not erased."""

@@ -39,7 +39,7 @@ class Place:
     needs_fork: bool = False
     """The parent is in a conversation, which this request must not change."""
     assumed: Known | None = None
-    """The parent was not looked up, as it is the `newest` of this. It may be deleted by now."""
+    """The parent was not looked up, as it is the response of this. It may be deleted by now."""
 
 
 async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = False) -> Place:
@@ -50,9 +50,9 @@ async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = Fal
     chain, stored, parent_seq = None, None, 0
     if may_assume and (group := group_of(previous)):
         known = tenant.known.get(group.chain)
-        if known is not None and known.newest is not None and known.newest[0] == previous:
+        if known is not None and known.response_id == previous:
             chain, items = Chain(tenant, group.chain), await resolved(tenant, items)
-            return Place(chain, known.newest[1], items, digest_text(digests[-1]), assumed=known)
+            return Place(chain, known.seq, items, digest_text(digests[-1]), assumed=known)
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")
         newest = await chain.newest()

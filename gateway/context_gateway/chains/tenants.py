@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 
 import aiohttp
 
-from context_gateway.protocol.errors import ApiError, Json
+from context_gateway.protocol.errors import ApiError
 from contextstore import AsyncStore
 
 TENANTS_MAX, CHAINS_MAX = 256, 1000
@@ -24,13 +24,12 @@ NO_KEY = "none"
 
 @dataclass(slots=True)
 class Known:
-    """A chain had these settings when its window had this version. It only saves requests: the
-    store checks the version."""
+    """A chain had this response, outside conversations, when its window had this version. It
+    only saves a request: the store checks the version."""
 
     version: int
-    settings: Json
-    newest: tuple[str, int] | None = None
-    """The id and the seq of a response outside conversations that it had then."""
+    response_id: str
+    seq: int
 
 
 @dataclass(eq=False)

@@ -1,11 +1,7 @@
 """Stores the input of a response and gets its window, and later stores its output.
 
-Instructions and tools belong to one request, but are settings of a whole context. So each window
-is read on the condition that nothing has changed since the settings were compared. The response to
-a PUT or a switch describes the context as it is by then, perhaps after another gateway's write.
-
-The version does not cover everything. It stays while a context has no messages, and a change of the
-model or the budget raises it only if it rewrites the window. So these are checked in the window.
+The model, its budget, instructions and tools belong to one request. Each read of a window carries
+them, and the store answers for exactly these.
 
 Windows are read without `segments`, in which each record of a response would be a gap.
 """
@@ -22,7 +18,7 @@ from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Known
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
-from contextstore import Conflict, Deleted, NotFound, Window
+from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
 BATCH_ITEMS, BATCH_BYTES = 500, 2 << 20
 """Half of what the store takes in one append."""
@@ -41,57 +37,49 @@ class Opened:
     items: Sequence[Json]
 
 
-async def configure(chain: Chain, settings: Json, before: Json | None = None) -> None:
+async def configure(chain: Chain, members: Json, before: Json | None = None) -> None:
     """Create the context, or change these members of the one that `before` describes. Raises
     `NotFound` if that is purged."""
-    info = await _put(chain, settings, before)
-    chain.remember(Known(info["version"], settings) if before is None else None)
-
-
-async def keep(chain: Chain) -> None:
-    """Give a context the retention of its policy or the cluster. Raises `NotFound`."""
-    await _put(chain, {"retention": None}, await chain.get())
-
-
-async def _put(chain: Chain, members: Json, before: Json | None) -> Json:
     info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=random_text(20))
     if before is not None and info["created_at"] != before["created_at"]:
         await chain.context.delete(purge=True)  # The PUT has created it again.
         raise NotFound("The chat is deleted.")
-    return info
+
+
+async def change(chain: Chain, members: Json) -> None:
+    """Change members of a context. Raises `NotFound` and `Deleted`."""
+    if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
+        raise Deleted("The context is deleted.")
+    await configure(chain, members, info)
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
     """Append the new items behind their parent. A repeat of a request finds them by their ids, and
-    stores nothing. `settings` are members of `PUT /contexts/{id}`."""
+    stores nothing. `settings` are arguments of `AsyncStore.context`."""
     parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
     request = [parent_seq, items, [settings.get(name) for name in OF_REQUEST]]
     group = Group(chain.id, digest_text(msgspec.json.encode(request)), INPUT)
-    batches = [*_batches(group, items)]
-    is_shared_and_empty = place.chain is not None and not parent_seq
-    may_step = len(batches) == 1 and not is_shared_and_empty
+    batches, context = [*_batches(group, items)], chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
-        for _ in range(2 if may_step else 0):  # What this gateway knows may be old.
-            known = await _settled(chain, settings)
-            if known is not assumed:
-                await _check_parent(chain, assumed)
-            if window := await _step(chain, parent_seq, batches[0], known):
-                return Opened(parent_seq, window.body["head_seq"], window, items)
-            if chain.known is not None:
-                break
+        window = None
+        if len(batches) == 1:
+            window = await _step(chain, context, parent_seq, batches[0], assumed)
+        if window is not None:
+            return Opened(parent_seq, window.body["head_seq"], window, items)
         await _check_parent(chain, assumed)
         input_seq = await _append(chain, parent_seq, batches)
         if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
             # They were deleted since an equal request.
             again = _batches(group._replace(digest=random_text()), items)
             input_seq = await _append(chain, parent_seq, [*again])
-        return Opened(parent_seq, input_seq, await _read(chain, input_seq, settings, None), items)
+        return Opened(parent_seq, input_seq, await _read(context, input_seq, None), items)
 
 
 async def reopen_window(chain: Chain, opened: Opened, settings: Json, budget: int | None) -> Opened:
     """The window for the same input with other settings, and at most `budget` tokens."""
+    context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
-        return replace(opened, window=await _read(chain, opened.input_seq, settings, budget))
+        return replace(opened, window=await _read(context, opened.input_seq, budget))
 
 
 async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
@@ -100,7 +88,7 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
     # A conversation must have got nothing but this input since its parent.
     last_seq = opened.parent_seq + len(opened.items) if in_conversation else None
     async with chain.turn:
-        known, version = chain.known, opened.window.version
+        version = opened.window.version
         try:
             # Only an answer on the active branch corrects the store's count by its usage.
             appended = await chain.context.append(
@@ -112,10 +100,8 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
             if in_conversation:
                 return await _commit_last(chain, opened, output, record)
             appended = await chain.context.append(messages, parent=opened.input_seq)
-        if known is None or known.version + 1 != appended.version:
-            return chain.remember(None)
-        newest = None if in_conversation else (record.response["id"], appended.seq)
-        chain.remember(Known(appended.version, known.settings, newest))
+        if not in_conversation:
+            chain.remember(Known(appended.version, record.response["id"], appended.seq))
 
 
 async def _commit_last(
@@ -136,7 +122,6 @@ async def _commit_last(
         except Conflict as conflict:
             await _pause(conflict)
         else:
-            chain.remember(None)
             return await _erase_originals(chain, opened, parent_seq) if copies else None
     raise _busy()
 
@@ -190,36 +175,36 @@ def _batches(group: Group, items: Sequence[Json]) -> Iterator[list[Json]]:
 
 
 async def _check_parent(chain: Chain, assumed: Known | None) -> None:
-    if assumed and assumed.newest and await chain.response(assumed.newest[0]) is None:
+    if assumed and await chain.response(assumed.response_id) is None:
         raise NotFound("The previous response is deleted.")
 
 
-async def _step(chain: Chain, parent_seq: int, batch: list[Json], known: Known) -> Window | None:
-    """The usual way, in one request. None if the items were stored before, or if another gateway
-    has written too; then `known` is forgotten."""
+async def _step(
+    chain: Chain, context: AsyncContext, parent_seq: int, batch: list[Json], assumed: Known | None
+) -> Window | None:
+    """The usual way, in one request. None if other messages have followed the items."""
     try:
-        window = await chain.context.step(
+        window = await context.step(
             "openai",
             batch,
             message_format=FORMAT,
             parent=parent_seq,
-            if_version=known.version,
+            if_version=None if assumed is None else assumed.version,
             segments=False,
+            create=False,
         )
     except Conflict as conflict:
-        chain.remember(None)
-        if isinstance(conflict, Deleted):
+        if assumed is None or conflict.code != "version_conflict":
             raise
-        return None
-    if window.appended is None or not known.version < window.appended.version == window.version:
-        return None
-    chain.remember(Known(window.version, known.settings))
-    return window if _is_for(window, known.settings, None) else None
+        await _check_parent(chain, assumed)
+        return await _step(chain, context, parent_seq, batch, None)
+    return window if window.appended and window.appended.version == window.version else None
 
 
 async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) -> int:
     for batch in batches:
-        parent_seq = (await chain.context.append(batch, format=FORMAT, parent=parent_seq)).seq
+        appended = await chain.context.append(batch, format=FORMAT, parent=parent_seq, create=False)
+        parent_seq = appended.seq
     return parent_seq
 
 
@@ -227,48 +212,14 @@ async def _lacks_some(chain: Chain, parent_seq: int, input_seq: int, count: int)
     return len((await chain.items(parent_seq, input_seq, input_seq, count)).items) < count
 
 
-async def _read(chain: Chain, head_seq: int, settings: Json, budget: int | None) -> Window:
+async def _read(context: AsyncContext, head_seq: int, budget: int | None) -> Window:
     for _ in range(ATTEMPTS):
-        chain.remember(None)
-        version = (await _settled(chain, settings)).version
-        try:
-            await chain.context.switch_branch(head=head_seq, if_version=version)
-            chain.remember(None)
-            version = (await _settled(chain, settings)).version
-            window = await chain.context.window(
-                "openai", budget=budget, if_version=version, segments=False
-            )
-        except Conflict as conflict:
-            await _pause(conflict)
-        else:
-            if window.body["head_seq"] == head_seq and _is_for(window, settings, budget):
-                return window
+        await context.switch_branch(head=head_seq)
+        window = await context.window("openai", budget=budget, segments=False)
+        if window.body["head_seq"] == head_seq:
+            return window
+        await asyncio.sleep(random.uniform(0, PAUSE_S))
     raise _busy()
-
-
-async def _settled(chain: Chain, settings: Json) -> Known:
-    """Give the context these settings, unless it had them at the version that is known."""
-    if (known := chain.known) is not None and _has(known.settings, settings):
-        return known
-    info, version_before = await chain.get(), None
-    for _ in range(ATTEMPTS):
-        if info["status"] != "active":  # A PUT would restore it.
-            raise Deleted("The context is deleted.")
-        # The store may show a setting in another form. Then a repeated PUT changes nothing.
-        if _has(info, settings) or info["version"] == version_before:
-            chain.remember(known := Known(info["version"], settings))
-            return known
-        version_before, info = info["version"], await _put(chain, settings, info)
-    raise _busy()
-
-
-def _is_for(window: Window, settings: Json, budget: int | None) -> bool:
-    names = ("model",) if budget else ("model", "token_budget")
-    return _has(window.body, {name: settings[name] for name in names if name in settings})
-
-
-def _has(present: Json, settings: Json) -> bool:
-    return all(present.get(name) == value for name, value in settings.items())
 
 
 async def _pause(conflict: Conflict) -> None:

@@ -182,7 +182,10 @@ def parse_record(record: bytes) -> DecodedRecord:
     try:
         meta, window = read_record(record)
         problem = (
-            _meta_problem(meta) or _config_problem(meta.config) or _window_problem(meta, window)
+            _meta_problem(meta)
+            or _config_problem(meta.config)
+            or _config_problem(meta.overridden or meta.config)
+            or _window_problem(meta, window)
         )
     except MALFORMED:
         problem = "it cannot be read"
@@ -198,7 +201,7 @@ def parse_preamble(data: bytes) -> Preamble:
     """Read and validate `ContextEnd.preamble`. Raises `Unprocessable`."""
     try:
         preamble = decode_preamble(data) if data else NO_PREAMBLE
-        for setting in filter(None, (preamble.instructions, preamble.tools)):
+        for setting in filter(None, (preamble.instructions, preamble.tools, *preamble.overridden)):
             _check_object(b'{"":%b}' % setting)
             msgspec.json.decode(setting)
         if _are_counts(preamble.sizes.instructions, preamble.sizes.tools, preamble.sizes.deferred):

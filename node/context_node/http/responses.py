@@ -66,6 +66,7 @@ ERROR_STATUS: Mapping[str, int] = {
     MethodNotAllowed.code: 405,
     errors.ContextTombstoned.code: 409,
     errors.VersionConflict.code: 409,
+    errors.SettingsNeeded.code: 409,
     errors.IdempotencyConflict.code: 409,
     errors.ContextExists.code: 409,
     errors.PolicyDeleted.code: 409,

@@ -34,6 +34,7 @@ from context_node.contexts.shard.commands import (
     PinMessage,
     PolicyCommand,
     Purge,
+    PutConfig,
     RebuildWindow,
     ResetClock,
     ResetTimes,
@@ -227,7 +228,9 @@ def may_have_erased_text(command: Command, state: ShardState) -> bool:
         return True
     if isinstance(command, LoadRows):
         return command.part.name.encode() not in state.uploads
-    context = state.contexts.get(command.context_id) if isinstance(command, WithText) else None
+    if not (isinstance(command, WithText) or (type(command) is PutConfig and command.head)):
+        return False
+    context = state.contexts.get(command.context_id)
     return context is not None and bool(context.meta.history.erasures)
 
 
@@ -262,6 +265,8 @@ def added_bytes(
         held = {} if (context := context_of(command.context_id)) is None else context.files
         sizes = {file.digest: file.size_bytes for one in command.messages for file in one.files}
         return command_bytes + sum(size for digest, size in sizes.items() if digest not in held)
+    if isinstance(command, PutConfig):  # The history has the messages of a refill already.
+        return command_bytes - sum([len(each.body + each.info) for each in returning(command)])
     return command_bytes
 
 

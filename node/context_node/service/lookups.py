@@ -45,6 +45,11 @@ LOCAL_WAIT_S, LOCAL_LOOK_S = 2.0, 0.02
 """Maximum time that a read waits for a version or for the end of an erasure, and the interval
 between its checks."""
 
+NOT_REFILLED = (
+    "The window may lack older messages that its present settings would keep. They return with the"
+    " next append, or as soon as the archive can be read."
+)
+
 TOKEN_BYTES = 5
 """The usual size of a token in a stored message."""
 
@@ -115,12 +120,15 @@ async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Rep
     return await find_context(shards, context_id)
 
 
-def window_bytes(context: Context | None) -> int:
-    """About the memory of a whole window of a context: its present one, or one from its history."""
+def window_bytes(context: Context | None, token_budget: int = 0) -> int:
+    """About the memory of a whole window of a context: its present one, or one from its history,
+    which may be for a larger `token_budget`."""
     if context is None:
         return 0
     meta, window = context.meta, context.window
-    earlier = min(meta.history.size_bytes, TOKEN_BYTES * meta.config.token_budget)
+    earlier = min(
+        meta.history.size_bytes, TOKEN_BYTES * max(meta.config.token_budget, token_budget)
+    )
     return max(earlier, window.size_bytes + ITEM_BYTES * window.count)
 
 
@@ -213,7 +221,7 @@ def context_view(
         forked_from=None if lineage is None else ForkedFrom(lineage.source_id, lineage.seq),
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,
-        **about_model(config.model, config.token_budget),
+        **about_model(config.model, config.token_budget, config.has_own_budget),
         compaction=UNSET if meta.window.run is None else _compaction_view(meta.window.run),
         instructions_tokens=meta.window.preamble.sizes.instructions or UNSET,
         tools_tokens=meta.window.preamble.sizes.tools or UNSET,
@@ -225,9 +233,13 @@ def context_view(
     )
 
 
-def window_members(meta: ContextMeta, plan: Plan, model: str | None) -> dict[str, Any]:
-    """`model_members`, and the warning while the context's compactor fails."""
+def window_members(
+    meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
+) -> dict[str, Any]:
+    """`model_members`, and the warnings while a refill is due or the context's compactor fails."""
     members, run = model_members(meta.config, model), meta.window.run
+    if needs_refill:
+        members["warnings"] = [*members.get("warnings", ()), NOT_REFILLED]
     if plan.strategy.compactor is not None and run is not None and run.error:
         warning = (
             f"The policy {meta.config.policy.ref!r} fails to summarize, so old messages leave the"
@@ -245,25 +257,26 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
     if model and model != names.get("model"):
         # The window is fitted to this model, so its budget needs no warning.
         return names | about_model(model, 0)
-    return names | about_model(config.model, config.token_budget)
+    return names | about_model(config.model, config.token_budget, config.has_own_budget)
 
 
-def about_model(name: str, token_budget: int) -> dict[str, Any]:
-    """The members `model_known` and `warnings` of a response for this model; none without one."""
+def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
+    """The members `model_known` and `warnings` of a response for this model; none without one.
+    A context with its own budget needs no advice to set one."""
     if not name:
         return {}
     model, warnings = model_named(name), []
-    if not model.is_known:
+    if not (model.is_known or has_own_budget):
         warnings.append(
             f"The model {name!r} is unknown, so its size and its rules are cautious guesses. If it"
             " is an alias, set model_family to its real name; else give the context a budget."
         )
-    elif token_budget > model.context_tokens:
+    elif model.is_known and token_budget > model.context_tokens:
         warnings.append(
             f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
             " take; lower token_budget unless your model takes more."
         )
-    if model.is_open or not model.context_tokens:
+    if (model.is_open or not model.context_tokens) and not has_own_budget:
         warnings.append(
             "A self-hosted server's own limit decides what fits, not the model's name: Ollama"
             " silently drops messages above 4,096 tokens by default. Set token_budget below that"

@@ -48,7 +48,7 @@ from context_node.contexts.window.items import (
 )
 from context_node.contexts.window.lists import count_pair
 from context_node.contexts.window.notes import count_sentences
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
+from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
 from context_node.contexts.window.repeated_lines import EARLIER_ITEMS, has_all_lines
 from context_node.formats.acceptance import model_named
 from context_node.formats.preamble import (
@@ -78,7 +78,6 @@ from context_node.messages.parts import (
 )
 from context_node.messages.repeated_lines import RUN_LINES_MIN, EarlierLines
 from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.tokens.rates import find_rates
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
@@ -169,14 +168,6 @@ class MessagePreparer:
                 recounts.append(await self.in_thread(work))
         return tuple(recounts)
 
-    async def recount_for(
-        self, shards: ShardDirectory, context: Context, items: Sequence[Item]
-    ) -> tuple[Recount, ...]:
-        """`recount` with the present settings of a context."""
-        config = context.meta.config
-        tools = tools_in_force(shards.replica_for(context.id), config, context.preamble.tools)
-        return await self.recount(items, config.tokenizer, config.model, tools)
-
 
 def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
     """The defaults of a context with this model, which is an alias if it has a `family`. The budget
@@ -237,33 +228,22 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 
 
 async def preamble_change(
-    context: Context | None,
-    instructions: bytes | None,
-    tools: bytes | None,
-    tokenizer: str,
-    *,
-    recount: bool,
+    old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """What a PUT with these settings changes of a context's own preamble; None for nothing. Only
-    new values are counted and written to the log. `tokenizer` is the one after the PUT."""
-    old = NO_PREAMBLE if context is None else context.preamble
-    instructions = None if instructions == old.instructions else instructions
-    tools = None if tools == old.tools else tools
-    new = Preamble(
-        old.instructions if instructions is None else instructions,
-        old.tools if tools is None else tools,
-    )
-    if context is None or recount or tokenizer != context.meta.config.tokenizer:
-        if not old and not new:
-            return None
-        sizes = await count_preamble(new, tokenizer)
-    elif instructions is None and tools is None:
+    """What turns a context's own preamble into the `new` one, which has no sizes; None for nothing.
+    Only new values are counted and written to the log. With `recount`, all are counted."""
+    instructions = None if new.instructions == old.instructions else new.instructions
+    tools = None if new.tools == old.tools else new.tools
+    is_same = instructions is None and tools is None and new.overridden == old.overridden
+    if is_same and not (recount and new):
         return None
+    if recount:
+        sizes = await count_preamble(new, tokenizer)
     else:
         fresh = await count_preamble(Preamble(instructions or b"", tools or b""), tokenizer)
         cost = (old.sizes if instructions is None else fresh).instructions
         sizes = replace(old.sizes if tools is None else fresh, instructions=cost)
-    return PreambleChange(instructions, tools, sizes, new.digest(), tokenizer)
+    return PreambleChange(instructions, tools, sizes, new.digest(), tokenizer, new.overridden)
 
 
 async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: int) -> CopyPolicy:

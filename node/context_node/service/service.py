@@ -1,7 +1,6 @@
 """Builds the groups of a node's operations, and knows whether the node serves."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import TypedDict
 
@@ -16,6 +15,7 @@ from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
+from context_node.service.contexts.settings import ContextSettings
 from context_node.service.contexts.writes import Writes
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
@@ -103,20 +103,27 @@ class Service:
         bucket: Destination | None,
     ) -> None:
         """`router` is None without a cluster, and `bucket` without an object storage of files."""
-        loader = WindowLoader(
-            histories, partial(preparer.recount_for, shards), rules.window_items_max
-        )
+        loader = WindowLoader(histories, preparer.recount, rules.window_items_max)
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
         self.tenants = Tenants()
         self.withdrawals = Withdrawals(**common, tenants=self.tenants)
+        settings = ContextSettings(
+            proposer=common["proposer"],
+            withdrawals=self.withdrawals,
+            loader=loader,
+            preparer=preparer,
+            defaults=defaults,
+            rules=rules,
+            now_ms=now_ms,
+        )
         self.writes = Writes(
             **common,
             withdrawals=self.withdrawals,
             loader=loader,
             preparer=preparer,
-            defaults=defaults,
+            settings=settings,
             has_archive=has_archive,
             random_bytes=random_bytes,
         )
@@ -159,6 +166,7 @@ class Service:
             loader=loader,
             preparer=preparer,
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
+            settings=settings,
             defaults=defaults,
         )
         self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)

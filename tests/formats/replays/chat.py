@@ -16,6 +16,7 @@ from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_
 from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
 from context_node.contexts.shard.prepared_messages import PreparedMessage
+from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.http.schema.parsing import new_messages, read_message
 from context_node.service.preparation import defaults_for, preamble_change, prepare_all
 from context_node.service.windows.window_reads import WindowView
@@ -81,7 +82,9 @@ class Chat(StoredShard):
 
     def set_tools(self, tools: Sequence[Message]) -> None:
         encoded, tokenizer = msgspec.json.encode(tools), self.defaults.tokenizer
-        change = preamble_change(self.context("c"), None, encoded, tokenizer, recount=False)
+        old = context.preamble if (context := self.context("c")) else NO_PREAMBLE
+        new = old.with_settings(None, encoded, is_override=False)
+        change = preamble_change(old, new, tokenizer, recount=False)
         self.put(preamble=asyncio.run(change))
 
     def served(self) -> bytes:

@@ -219,6 +219,9 @@ class LargestRequests:
         add("pinMessage", "each its own", "forks", id=fork, seq=items // 2)
         add("hideMessage", "", "forks", id=fork, seq=items // 4)
         add("unhideMessage", "", "forks", id=fork, seq=items // 4)
+        for name, budget in (("smaller", 8_000), ("refilled", WINDOW_TOKENS)):
+            call = {"settings": {"token_budget": budget}}
+            add("getWindowForSettings", name, "forks", "format=openai", body=call, id=fork)
         add("putContext", "another model", "forks", body={"tokenizer": "cl100k_base"}, id=fork)
         add("switchBranch", "each its own", "forks", body={"head": items - 100}, id=fork)
         add("compactContext", "each its own", "forks", body={"rebuild": True}, id=fork)

@@ -33,6 +33,18 @@ POLICIES = (
     {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
 )
+WORKERS: tuple[Message, ...] = (
+    {"model": "gpt-5.2", "budget": 4_000, "instructions": "Answer in English."},
+    {"model": "gpt-4", "budget": 500, "instructions": "Antworte auf Deutsch."},
+    {"model": "claude-opus-4-7", "budget": 900, "instructions": None},
+    {
+        "model": "gpt-5.2",
+        "budget": 700,
+        "instructions": "Go.",
+        "tools": [{"name": "f", "input_schema": {}}],
+    },
+)
+"""The settings that calls carry. They are few, so that each comes again."""
 TOPICS = (
     "The train to Oslo leaves from platform four.",
     "My locker at the swimming pool is the green one.",
@@ -40,6 +52,7 @@ TOPICS = (
     "Die Rechnung für den Umzug kommt nächste Woche.",
 )
 """The models count these very differently."""
+TEXT_TOKENS_MAX = 150
 COMPACTION = {"anthropic": {"type": "compaction"}}
 THINKER = "claude-opus-5-5"
 FOR_CLAUDE = f"/context?format=anthropic&model={THINKER}"
@@ -215,6 +228,16 @@ class Chats:
         budget, policy = self._random.choice((500, 800, 2_000)), self._random.choice(self.policies)
         await self._ask("PUT", "", {"token_budget": budget, "policy": policy})
 
+    async def step_as_worker(self) -> None:
+        await self._work(self.store, self._random.choice(WORKERS))
+
+    async def step_as_two_workers(self) -> None:
+        """A second client has other settings, at the same time."""
+        first, second = self._random.sample(WORKERS, 2)
+        async with AsyncStore(self.api.server.url) as other:
+            await asyncio.gather(self._work(self.store, first), self._work(other, second))
+        await self._work(self.store, first)
+
     async def pin(self) -> None:
         method = self._random.choice(("PUT", "PUT", "DELETE"))
         await self._ask(method, f"/messages/{await self._any_seq()}/pin")
@@ -259,7 +282,7 @@ class Chats:
     # --- promises -----------------------------------------------------------------------------
 
     async def check(self, context_id: str) -> None:
-        """H2, W1, W2, W7, W8 and W11, and H8 for the present window."""
+        """H2, W1, W2, W7, W8, W11 and W12, and H8 for the present window."""
         path = f"/v1/contexts/{context_id}"
         context, window = [(await self.api.get(path + end)).json for end in ("", "/context")]
         history = (await self.api.get(f"{path}/messages?branch=all&limit=1000")).json["messages"]
@@ -269,7 +292,13 @@ class Chats:
         active = (await self.api.get(f"{path}/messages?limit=1000")).json["messages"]
         _, answered = _links([each for each in active if not each.get("hidden")])
         assert results <= calls and calls & answered <= results, "W2"
-        patched = await self.store.context(context_id).window("openai")
+        _check_filled((await self.api.get(f"{path}/context?explain=true")).json, context, history)
+        settings = {name: context.get(name) for name in ("model", "instructions", "tools")}
+        policy = {name: value for name, value in context["policy"].items() if value}
+        chat = self.store.context(
+            context_id, budget=context["token_budget"], policy=policy, **settings
+        )
+        patched = await chat.window("openai")
         is_shared = any(map(quoted_contexts, window["messages"]))  # No past window has that.
         query = "format=openai" + (
             "&explain=true" if is_shared else f"&at_version={window['version']}"
@@ -355,6 +384,18 @@ class Chats:
     async def _append(self, message: Message, **more: Any) -> Any:
         return await self._ask("POST", "/messages", {"message": message, **more})
 
+    async def _work(self, store: AsyncStore, settings: Message) -> None:
+        """W12: a step gets the window for its own settings."""
+        question, chat = (
+            {"role": "user", "content": self._text()},
+            store.context(self._id, **settings),
+        )
+        window = (await chat.step("parts", question, explain=True)).body
+        for name, value in settings.items():
+            assert window.get({"budget": "token_budget"}.get(name, name)) == value, f"W12: {name}"
+        assert ("tools" in window) == ("tools" in settings), "W12: tools"
+        _check_filled(window, await self._ask("GET", ""), await self._history("all"))
+
     async def _answer(self, call_id: str) -> None:
         await self._append({"role": "tool", "tool_call_id": call_id, "content": self._text()})
 
@@ -391,6 +432,8 @@ OPERATIONS: dict[Operation, int] = {
     Chats.rebuild: 2,
     Chats.change_model: 4,
     Chats.change_policy: 2,
+    Chats.step_as_worker: 5,
+    Chats.step_as_two_workers: 2,
     Chats.pin: 2,
     Chats.edit: 2,
     Chats.switch: 2,
@@ -410,7 +453,8 @@ def quoted_contexts(item: Message) -> dict[str, list[int]]:
 def _check_budget(window: Message, tokenizer: str, model: str) -> None:
     """W1: no message costs more than the window says, by a fresh count for the context's model."""
     messages = window["messages"]
-    assert window["used_tokens"] == sum(message["token_count"] for message in messages), "W1"
+    preamble = window.get("instructions_tokens", 0) + window.get("tools_tokens", 0)
+    assert window["used_tokens"] == preamble + sum(each["token_count"] for each in messages), "W1"
     assert window["over_budget"] == (window["used_tokens"] > window["token_budget"]), "W1"
     summaries = [at for at, each in enumerate(messages) if "'compaction'" in str(each["parts"])]
     for position, message in enumerate(messages):
@@ -419,6 +463,28 @@ def _check_budget(window: Message, tokenizer: str, model: str) -> None:
         costs = tokens.count_parts(tokenizer, message["parts"], model)
         fresh = MESSAGE_OVERHEAD_TOKENS + sum(costs)
         assert fresh <= message["token_count"], f"W1: {model} counts {fresh} for {message}"
+
+
+def _check_filled(window: Message, context: Message, history: list[Message]) -> None:
+    """W12: a window that has lost messages for lack of room has what a compaction leaves, which is
+    half of the target. Messages that it has lost for another reason count as if it had them."""
+    states = {
+        seq: each["state"]
+        for each in window["explanation"]
+        for seq in range(each["from_seq"], each["to_seq"] + 1)
+    }
+    has_limit = "limit" in context["policy"]["config"]
+    if "evicted" not in states.values() or has_limit or "'compaction'" in str(history):
+        return
+    size = window["used_tokens"]
+    for message in history[: window["last_seq"]]:
+        if states[message["seq"]] not in ("here", "evicted", "other_branch", "recalled"):
+            costs = tokens.count_parts(window["tokenizer"], message["parts"], window["model"])
+            size += MESSAGE_OVERHEAD_TOKENS + sum(
+                costs or [message.get("erased", 0) * TEXT_TOKENS_MAX]
+            )
+    least = window["token_budget"] * context["target_ratio"] / 2
+    assert size >= least, f"W12: {size} of {window['token_budget']} tokens"
 
 
 def _is_on(window: Message, branch: list[Message]) -> bool:

@@ -2,9 +2,9 @@
 
 import json
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache, partial
+from hashlib import blake2b
 from types import EllipsisType
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
@@ -42,8 +42,8 @@ Tools = Sequence[Any] | Mapping[str, Any]
 MessageName = int | str
 """The seq or the id of a message."""
 
-APPLIED_MAX = 10_000
-"""Number of contexts whose settings a client remembers, so that it does not send them again."""
+INLINE_BYTES_MAX = 2048
+"""A request first names larger settings, and those with tools, by their hash alone."""
 BUDGET_MAX = 10_000_000
 """The largest budget that the server takes, in tokens."""
 
@@ -58,7 +58,12 @@ class WindowRead(NamedTuple):
     segments: bool = True
 
     def key(self, context_id: str) -> Key:
-        """For the cache. Windows of different budgets share one place."""
+        """For the cache. Windows of different budgets share one place. Raises `TypeError` if
+        something else stands in the place of the format."""
+        if not isinstance(self.format, str):
+            raise TypeError(
+                'The first argument is the format of the window, as in step("openai", message).'
+            )
         return context_id, self.format, self.model, self.model_family, bool(self.budget_tokens)
 
 
@@ -106,8 +111,8 @@ def context_path(context_id: Any, prefix: str) -> str:
 class ContextCalls:
     """The calls on one context.
 
-    The context begins with its first message. Settings are compared with those of the server
-    before the first call, and sent if they differ.
+    The context begins with its first message. Each append and each read of the window carries the
+    settings, so it does not matter what other clients have asked for.
     """
 
     def __init__(
@@ -116,20 +121,26 @@ class ContextCalls:
         prefix: str,
         context_id: str,
         settings: Mapping[str, Any],
-        applied: dict[str, int],
         windows: WindowCache,
         saved: SavedForms,
     ) -> None:
-        """`applied` has a hash of the settings of each context that need not be sent again."""
         self.exchange = exchange
         self.path = context_path(context_id, prefix)
         self._prefix = prefix
         self._id = context_id
-        self._settings = settings
-        self._hash = hash(encode(settings)) if settings else 0
-        self._applied = applied
         self._windows = windows
         self._saved = saved
+        self._has_read = False
+        """Whether a model may be working on a window of this object."""
+        self._use(settings)
+
+    def _use(self, settings: Mapping[str, Any]) -> None:
+        self.settings, data = settings, encode(settings)
+        is_large = settings.get("tools") or len(data) > INLINE_BYTES_MAX
+        self._hash = blake2b(data, digest_size=16).hexdigest() if is_large else None
+
+    def _for_model(self, read: WindowRead) -> WindowRead:
+        return read._replace(model=read.model or self.settings.get("model"))
 
     def append(self, messages: Iterable[Any], **options: Any) -> Steps[Appended]:
         """`options` are those of `_append`."""
@@ -139,6 +150,7 @@ class ContextCalls:
         self, messages: Iterable[Any], read: WindowRead, explain: bool = False, **options: Any
     ) -> Steps[Window]:
         """Append messages, and get the window in the same response."""
+        read = self._for_model(read)
         held = self._windows.get(read.key(self._id))
         asked = _given({**read._asdict(), "explain": explain or None, "base": held and held.base})
         body = yield from self._append(messages, read=asked, **options)
@@ -173,7 +185,7 @@ class ContextCalls:
         parent: MessageName | None = None,
         replaces: MessageName | None = None,
         recall: bool | None = None,
-        may_create: bool = True,
+        create: bool | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
         saved, size = self._saved.take(self._id, found[0]), 0
@@ -187,38 +199,44 @@ class ContextCalls:
             "window": read,
         }
         # An answer must not bring back a context that was purged while the model wrote it.
-        may_create = may_create and window is None
-        was_configured = self._applied.get(self._id) == self._hash
-        yield from self._configure(may_create)
-        # With settings, only `_configure` may create it.
-        create = "true" if may_create and not self._settings else None
-        asked = None if recall is None else str(recall).lower()
-        request = self._request(
-            "POST",
-            "/messages",
-            {**body, **_given({**options, "parent": parent, "replaces": replaces})},
-            {
-                "create": create,
-                "format": format,
-                "recall": asked,
-            },
-            key=key or new_key(),
-        )
+        may_create = window is None if create is None else create
+        is_in_doubt = may_create and not create and (self._has_read or "usage" in found[-1])
+        query = {
+            "create": "true" if may_create else None,
+            "unless_answer": "true" if is_in_doubt else None,
+            "format": format,
+            "recall": None if recall is None else str(recall).lower(),
+        }
         response = None
         is_plain = key is None and _given(options).keys() <= {"window_version"}
         if size and saved and saved.format == format and is_plain:
             response = yield from self._send_delta(saved, found[0], _given(options))
-        result = (response or (yield from self._send_whole(request, may_create))).json()
-        if was_configured and result.get("first_seq", result["seq"]) == 1:
-            # The context may have been purged, and another writer has created it again.
-            self._applied.pop(self._id, None)
-            with suppress(
-                ContextStoreError
-            ):  # The append has succeeded. The next call tries again.
-                yield from self._configure()
+        if response is None:
+            body |= _given({**options, "parent": parent, "replaces": replaces})
+            send = partial(self._send, "POST", "/messages", query=query, key=key or new_key())
+            response = yield from self._with_settings(send, body, is_needed=read is not None)
+        result = response.json()
         if size and found[0].get("open") is True:
             self._saved.put(self._id, Saved(found[0], format, result["version"]), size)
         return result
+
+    def _with_settings(
+        self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
+    ) -> Steps[Response]:
+        """Send a body with the settings. Large ones follow only if the node asks for them. No
+        settings stand for the context's own, which matters only if a window `is_needed`."""
+        settings, name = dict(self.settings), _given({"settings_hash": self._hash})
+        if not (settings or is_needed):
+            return (yield from send(body=body))
+        if name:
+            try:
+                return (yield from send(body={**body, **name}))
+            except Conflict as error:
+                if error.code != "settings_needed":
+                    raise
+        if "metadata" in settings:
+            settings["default_metadata"] = settings.pop("metadata")
+        return (yield from send(body={**body, **name, "settings": settings}))
 
     def _send_delta(
         self, saved: Saved, form: Mapping[str, Any], options: Mapping[str, Any]
@@ -234,17 +252,6 @@ class ContextCalls:
         except ContextStoreError:
             return None  # The whole message needs no base, or gets the right error.
 
-    def _send_whole(self, request: Request, may_create: bool) -> Steps[Response]:
-        try:
-            return (yield from self.exchange.send(request))
-        except NotFound:
-            if not (may_create and self._settings):
-                raise
-            # The context was purged since its settings were sent.
-            self._applied.pop(self._id, None)
-            yield from self._configure(may_create=True)
-            return (yield from self.exchange.send(request))
-
     def window(
         self,
         read: WindowRead,
@@ -252,7 +259,7 @@ class ContextCalls:
         at_version: int | None = None,
         explain: bool = False,
     ) -> Steps[Window]:
-        yield from self._configure()
+        read = self._for_model(read)
         held = self._windows.get(read.key(self._id)) if at_version is None else None
         query = {
             **read._asdict(),
@@ -262,7 +269,11 @@ class ContextCalls:
             "explain": "true" if explain else None,
             "base": held and held.base,
         }
-        response = yield from self._send("GET", "/context", query=query)
+        if at_version is None:
+            send = partial(self._send, "POST", "/context", query=query)
+            response = yield from self._with_settings(send, {}, is_needed=True)
+        else:
+            response = yield from self._send("GET", "/context", query=query)
         return self._window(read, held, response.json())
 
     def _window(
@@ -273,7 +284,9 @@ class ContextCalls:
         appended: Appended | None = None,
     ) -> Window:
         body = self._windows.complete(read.key(self._id), held, with_bytes(patch, read.format))
-        window = Window(body, appended)
+        window, self._has_read = Window(body, appended), True
+        for warning in body.get("warnings", ()):
+            _warn_once(warning)
         if window.over_budget:
             logger.warning(
                 "The window of %s has %d tokens, but a budget of %d (%s). Shorten the messages "
@@ -322,15 +335,15 @@ class ContextCalls:
         return parse_page(with_bytes(response.json(), format))
 
     def info(self) -> Steps[ContextInfo]:
-        yield from self._configure()
         response = yield from self._send("GET")
         return parse_info(response.json(), self._prefix)
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
         response = yield from self._send("PUT", body=others, key=new_key())
-        if response.status == 201:  # What is remembered was sent to a purged one with this id.
-            self._applied.pop(self._id, None)
+        # Otherwise the next call would override the new values with its old ones.
+        stale = {*others, *(["model_family"] if "model" in others else [])}
+        self._use({name: each for name, each in self.settings.items() if name not in stale})
         if "metadata" in settings:
             response = yield from self._merge(settings["metadata"])
         return parse_info(response.json(), self._prefix)
@@ -375,7 +388,6 @@ class ContextCalls:
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
         """`options` are the fields of the request."""
-        yield from self._configure()
         response = yield from self._send("PUT", "/branch", body=_given(options), key=new_key())
         return parse_info(response.json(), self._prefix)
 
@@ -385,9 +397,7 @@ class ContextCalls:
         name = {"prefix": self._prefix or None} if id is None else {"id": self._prefix + id}
         body = _given({"seq": seq, "metadata": metadata, **name})
         response = yield from self._send("POST", "/fork", body=body, key=new_key())
-        created = parse_info(response.json(), self._prefix).id
-        self._applied.pop(created, None)  # A purged context may have had this id.
-        return created
+        return parse_info(response.json(), self._prefix).id
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
         body = encode({"context": self._prefix + self._id, **settings})
@@ -397,7 +407,7 @@ class ContextCalls:
     def count(self, messages: Iterable[Any]) -> Steps[int]:
         """The tokens that messages would have in a context with this model. Stores nothing."""
         body = {"messages": extract_messages(messages), "token_budget": BUDGET_MAX}
-        model = self._settings.get("model_family") or self._settings.get("model")
+        model = self.settings.get("model_family") or self.settings.get("model")
         body |= _given({"model": model, "policy": {"strategy": "last_n"}})
         request = Request("POST", "/v1/policies/preview", encode(body))
         return int((yield from self.exchange.send(request)).json()["after"]["used_tokens"])
@@ -454,7 +464,7 @@ class ContextCalls:
             yield from self._send("DELETE", query={"purge": "true" if purge else None})
         except NotFound:
             pass
-        self._applied.pop(self._id, None)
+        self._has_read = False
         self._windows.forget(self._id)
         self._saved.forget(self._id)
 
@@ -478,35 +488,6 @@ class ContextCalls:
         body = {"metadata": metadata}
         return self._send("PATCH", "/metadata", body=body, key=key or new_key())
 
-    def _configure(self, may_create: bool = False) -> Steps[None]:
-        """Send the settings that the context does not have yet."""
-        settings = self._settings
-        if not settings or self._applied.get(self._id) == self._hash:
-            return
-        others = {name: value for name, value in settings.items() if name != "metadata"}
-        defaults = settings.get("metadata") or {}
-        # All together, as a model without a budget would bring its own.
-        body = others | ({"default_metadata": defaults} if defaults else {})
-        try:
-            response = yield from self._send("GET")
-        except NotFound:
-            if not may_create:
-                return  # The call itself reports it.
-            response = yield from self._send("PUT", body=body, key=new_key())
-        else:
-            present = response.json()
-            if present["status"] != "active":
-                return  # A PUT would restore a deleted context.
-            differs = any(present.get(name) != value for name, value in others.items())
-            if differs or defaults.keys() - present["metadata"].keys():
-                response = yield from self._send("PUT", body=body, key=new_key())
-        warnings = response.json().get("warnings")
-        if warnings and "model" in settings and "token_budget" not in settings:
-            _warn_once(" ".join(warnings))
-        if len(self._applied) >= APPLIED_MAX:
-            self._applied.clear()
-        self._applied[self._id] = self._hash
-
     def _send(
         self,
         method: str,
@@ -516,22 +497,10 @@ class ContextCalls:
         query: Mapping[str, Any] | None = None,
         key: str | None = None,
     ) -> Steps[Response]:
-        return self.exchange.send(self._request(method, path, body, query or {}, key))
-
-    def _request(
-        self,
-        method: str,
-        path: str,
-        body: Mapping[str, Any] | None,
-        query: Mapping[str, Any],
-        key: str | None,
-    ) -> Request:
-        given = _given(query)
-        return Request(
-            method,
-            self.path + path + ("?" + urlencode(given) if given else ""),
-            None if body is None else encode(body),
-            key,
+        given = _given(query or {})
+        path = self.path + path + ("?" + urlencode(given) if given else "")
+        return self.exchange.send(
+            Request(method, path, None if body is None else encode(body), key)
         )
 
 

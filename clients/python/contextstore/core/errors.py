@@ -121,7 +121,8 @@ _ADVICE = {
     "CONTEXTSTORE_API_KEY.",
     "route_not_found": "The node does not know this path. Give its URL without one, "
     "such as http://127.0.0.1:4000.",
-    "context_not_found": "There is no such context. It begins with its first message.",
+    "context_not_found": "There is no such context. It begins with its first question, or with "
+    "append(…, create=True). An answer does not bring back a chat that was erased.",
     "context_tombstoned": "The context was deleted and takes no writes. update() restores it.",
 }
 """Messages that name a call of this client, where the server names a request."""

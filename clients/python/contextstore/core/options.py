@@ -29,7 +29,6 @@ class Shared:
     windows: WindowCache
     prefix: str
     """What the client adds before each id that it sends, and removes from those that it returns."""
-    applied: dict[str, int] = field(default_factory=dict)
     saved: SavedForms = field(default_factory=SavedForms)
 
 

@@ -165,7 +165,7 @@ class TurnCalls:
         marked = [with_metadata(each, {MARK: self._id}) for each in extract_messages(messages)]
         if self._draft:
             marked = _as_revision(marked, self._draft_id())
-        return self._write(lambda: self._append(send(marked, key=key, may_create=False)))
+        return self._write(lambda: self._append(send(marked, key=key, create=False)))
 
     def leave(self) -> Steps[None]:
         """Let another worker answer. An interrupted write is repeated first, to learn which claims
@@ -189,7 +189,7 @@ class TurnCalls:
             "metadata": {MARK: self._id, DRAFT: True},
             "open": is_open,
         }
-        return self._context.append([draft], window=self._window, may_create=False)
+        return self._context.append([draft], window=self._window, create=False)
 
     def _draft_id(self) -> str:
         return f"answer-{self._owner}-{self._newest['seq']}"

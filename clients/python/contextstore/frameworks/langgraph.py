@@ -276,7 +276,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _append(self, context: Context, message: Record) -> None:
         """Raises `NotFound` where an ordinary append would create the context."""
-        self._store._run(context._calls.append([message], may_create=False))
+        self._store._run(context._calls.append([message], create=False))
 
     def _create(self, config: RunnableConfig, namespace: str) -> None:
         """Create the context of a namespace, unless it exists."""

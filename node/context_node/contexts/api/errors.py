@@ -77,6 +77,12 @@ class VersionConflict(ApiError):
     code = "version_conflict"
 
 
+class SettingsNeeded(ApiError):
+    """The call names its settings by a hash, and the context has others. Nothing was done."""
+
+    code = "settings_needed"
+
+
 class VersionGone(ApiError):
     """The window at this version is not known. After a restore, `details["oldest_version"]` is the
     oldest known one."""

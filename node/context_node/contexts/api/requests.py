@@ -83,6 +83,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """In place of `parent`: the message whose sibling the first one becomes."""
     recall: bool | None = None
     """Whether its question gets recalled messages; None leaves that to the policy."""
+    settings: "CallSettings | None" = None
+    """None takes those that are in force."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
@@ -183,6 +185,17 @@ class PutContext(msgspec.Struct, frozen=True):
     """Fields that the metadata gets if it lacks them."""
     retention: str | None = None
     """An empty one removes it."""
+
+
+class CallSettings(msgspec.Struct, frozen=True):
+    """The settings that an append or a read carries. They override the context's own until a call
+    carries others. Only the call that creates the context gives it its own. `retention` and
+    `default_metadata` stay, as in a PUT."""
+
+    given: PutContext | None = None
+    """None if the call only names them by `hash`."""
+    hash: str = ""
+    """The client's name for them; empty for none."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):

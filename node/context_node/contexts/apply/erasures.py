@@ -434,7 +434,9 @@ def _rewrite_window(
         state.plan(context, command.rules),
         all_redacted(command.archived, meta.history.erasures),
     )
+    is_trimmed = False
     if (lost := scope.on(meta.branch)) is not None:
+        is_trimmed = bool(uncovered(context.window_extents(), lost))  # Not all of them may fit.
         items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
@@ -444,7 +446,7 @@ def _rewrite_window(
     context.mark_replaced(meta.version, 0, meta.last_seq)
     outcome = compact(window, plan)
     bring_back(state, context, archived)
-    state.note_rewrite(context, outcome, "erasure")
+    state.note_rewrite(context, outcome, "erasure", is_trimmed=is_trimmed)
     state.touch(context)
 
 

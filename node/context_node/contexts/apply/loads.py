@@ -183,7 +183,7 @@ def _finish_restored(
     for opened in meta.opened:
         opened.is_recorded = True
     state.changes.add_rewrite(context, 0, restored_record(context))
-    state.changes.add_rewrite(context, meta.version, rewrite_record(context))
+    state.changes.add_rewrite(context, meta.version, rewrite_record(context, state.limits(context)))
     state.retention = held(state.retention, command.at_ms)
     if command.completion.is_rebuilt:
         _rebuild(state, context, command.rules, rows)
@@ -216,7 +216,7 @@ def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows
     meta.revision += 1
     context.window.replace_items(window.items)
     context.mark_rewritten(meta.version, 1, meta.last_seq)
-    state.note_rewrite(context, NOTHING, "rebuild")
+    state.note_rewrite(context, NOTHING, "rebuild", is_trimmed=True)
 
 
 # --- the restore of a backup ------------------------------------------------------------------

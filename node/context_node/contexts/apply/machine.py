@@ -31,7 +31,12 @@ from context_node.contexts.apply.patched_metadata import patch_message
 from context_node.contexts.apply.pins import pin
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
-from context_node.contexts.apply.switches import switch_branch
+from context_node.contexts.apply.switches import (
+    carry_out_switch,
+    compacted_switch,
+    head_window,
+    switch_branch,
+)
 from context_node.contexts.apply.withdrawals import (
     note_withdrawal,
     share,
@@ -66,6 +71,7 @@ from context_node.contexts.shard.commands import (
     GrowMessage,
     HideCopies,
     KeyedWrite,
+    NewHead,
     NoteArchived,
     PatchMessageMetadata,
     PatchMetadataCommand,
@@ -81,6 +87,7 @@ from context_node.contexts.shard.commands import (
     ResetTimes,
     RestorePolicies,
     RewriteWindow,
+    Rules,
     ShareContext,
     SwitchBranch,
     Tombstone,
@@ -93,13 +100,13 @@ from context_node.contexts.shard.context import (
     Config,
     Context,
     RowsGone,
-    adopt_preamble,
     messages_budget,
+    reconfigure,
 )
 from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.contexts.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows
 from context_node.contexts.shard.policies import (
-    changed_config,
+    changed_configs,
     changed_metadata,
     checked_metadata,
     copy_policy,
@@ -109,8 +116,14 @@ from context_node.contexts.shard.policies import (
     numbered_policy,
 )
 from context_node.contexts.shard.retention import ForgetKeys, WatchRetention, watched
-from context_node.contexts.shard.shard_state import CommandOutcome, Event, ShardState
+from context_node.contexts.shard.shard_state import (
+    CommandOutcome,
+    Event,
+    ShardState,
+    compaction_event,
+)
 from context_node.contexts.window.preambles import NO_PREAMBLE, changed_preamble
+from context_node.contexts.window.window import Window
 
 
 class Machine(ShardState):
@@ -264,56 +277,71 @@ class Machine(ShardState):
     # --- configuration and life ---------------------------------------------------------------
 
     def _put(self, index: int, command: PutConfig, found: Found) -> CommandOutcome:
-        context = self.contexts.get(command.context_id)
-        if context is None:
-            config = first_config(command, self.policies)
-            own = changed_preamble(NO_PREAMBLE, "", command.preamble, config.tokenizer)
-            self.checked_preamble(config, own)
-            metadata = changed_metadata(b"{}", command)
-            context = self.create(index, command.context_id, config, own)
-            context.meta.metadata = metadata
-            self.touch(context)
-            result = Put(True, context.meta.version, context.meta.revision)
-            self.remember(context, command.key, command.rules, result)
-            return result, None
+        if command.may_create and command.context_id not in self.contexts:
+            return self._create(index, command), None
+        context = self.existing(command)
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
+        if command.is_override or not command.may_create:
+            check_active(context)
         meta = context.meta
-        config = changed_config(meta.config, command, self.policies)
+        config, overridden = changed_configs(meta, command, self.policies)
         metadata = changed_metadata(meta.metadata, command)
         own = changed_preamble(
             context.preamble, meta.config.tokenizer, command.preamble, config.tokenizer
         )
-        is_configured = config != meta.config or own != context.preamble
-        preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
-        is_same = (
-            not is_configured
-            and metadata == meta.metadata
-            and meta.status == ACTIVE
-            and not command.recounts
+        is_configured = (config, overridden, own) != (
+            meta.config,
+            meta.overridden,
+            context.preamble,
         )
-        event = None
-        if not is_same:
-            before = messages_budget(meta)
-            if config.tokenizer != meta.config.tokenizer or command.recounts is not None:
-                meta.window.extras = (0, 0, 0)  # they belong to the old counts
-                meta.history.recounted_seq = meta.last_seq
-            old = meta.config
-            meta.config, meta.metadata = config, metadata
+        preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
+        refilled = command.head and head_window(context, command.head)
+        # Nothing is refused from here on.
+        event, is_changed = None, is_configured or metadata != meta.metadata
+        settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
+        is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
+        if is_changed or command.recounts or refilled:
+            old, before = meta.config, messages_budget(meta)
+            is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
+            reconfigure(meta, config, preamble, is_recounted)
+            meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
             meta.status, meta.tombstoned_at_ms = ACTIVE, None
             self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
             self.set_preamble(context, own)
-            adopt_preamble(meta, preamble)
-            is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
             context.plan = None
-            is_recounted = self._recount(context, command.recounts or ())
-            event = self.settle(
-                context, command.rules, is_changed=is_recounted, is_bound=is_recounted or is_bound
-            )
+            if command.head and refilled:
+                event = self._refill(context, command.head, refilled, command.rules)
+            else:
+                is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
+                is_changed = self._recount(context, command.recounts or ())
+                event = self.settle(
+                    context, command.rules, is_changed=is_changed, is_bound=is_changed or is_bound
+                )
         result = Put(False, meta.version, meta.revision)
         self.remember(context, command.key, command.rules, result)
         return result, event
+
+    def _create(self, index: int, command: PutConfig) -> CommandResult:
+        config = first_config(command, self.policies)
+        own = changed_preamble(NO_PREAMBLE, "", command.preamble, config.tokenizer)
+        self.checked_preamble(config, own)
+        metadata = changed_metadata(b"{}", command)
+        context = self.create(index, command.context_id, config, own)
+        context.meta.metadata, context.meta.settings_hash = metadata, command.settings_hash
+        self.touch(context)
+        result = Put(True, context.meta.version, context.meta.revision)
+        self.remember(context, command.key, command.rules, result)
+        return result
+
+    def _refill(self, context: Context, head: NewHead, window: Window, rules: Rules) -> Event:
+        """Give a context the window that the leader has made for its new settings."""
+        if self.leave_scope(context):
+            window.replace_items([item for item in window.items if not item.sources])
+        carry_out_switch(self, context, compacted_switch(self, context, head, window, rules), rules)
+        self.touch(context)
+        return compaction_event(context)
 
     def _recount(self, context: Context, recounts: Sequence[Recount]) -> bool:
         """Replace the token counts of the window's items. Returns whether the cost of any item

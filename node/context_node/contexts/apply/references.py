@@ -1,4 +1,5 @@
-"""Keeps the entries of rebuilds and switches small: they name messages that every replica has.
+"""Keeps the entries of rebuilds, refills and switches small: they name messages that all replicas
+have.
 
     data = encode_command(by_reference(command, context))
     ...
@@ -18,6 +19,7 @@ from context_node.contexts.apply.checks import check_basis
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Command,
+    PutConfig,
     RebuildWindow,
     StoredMessage,
     SwitchBranch,
@@ -28,7 +30,7 @@ from context_node.contexts.shard.context import Context, Rows, RowsGone
 CARRIED_BYTES_MAX = 1 << 20
 """Size of the messages up to which an entry has their bodies. References cost a flush."""
 
-Returning = AppendMessages | RebuildWindow | SwitchBranch
+Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
 
 
@@ -77,7 +79,8 @@ def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> A
     """The command with other `returning` messages."""
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))
-    if isinstance(command, SwitchBranch):
+    if isinstance(command, SwitchBranch | PutConfig):
+        assert command.head is not None
         return replace(command, head=replace(command.head, messages=tuple(messages)))
     assert command.parent is not None
     return replace(command, parent=replace(command.parent, messages=tuple(messages)))

@@ -99,12 +99,14 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
     if is_relisted:
         renew_list(context.window, plan, before)
     context.mark_replaced(version, *covers)
+    if not is_of_run:
+        context.meta.window.note_by_hand(covers)
     # The next append may compact the rewritten window. This command compacts it only for a run,
     # or if the named policy has a newer generation, which acts at every command.
     outcome = NOTHING
     if state.follows_newer_policy(context) or may_evict:
         outcome = compact(context.window, state.plan(context, command.rules))
-    return finish_rewrite(state, context, outcome, "compact")
+    return finish_rewrite(state, context, outcome, "compact", is_trimmed=is_of_run)
 
 
 def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> CommandOutcome:
@@ -116,15 +118,18 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
     bring_back(state, context, command.messages)
     covers = (1, context.meta.last_seq)
     context.mark_replaced(context.meta.version + 1, *covers)
-    return finish_rewrite(state, context, NOTHING, "rebuild")
+    context.meta.window.trimmed_for, context.meta.window.by_hand = None, ()
+    is_trimmed = bool(without(context.meta.visible().ranges, held_ranges(to_extents(window.items))))
+    is_trimmed |= any(item.cuts or item.cleared or item.stripped for item in window.items)
+    return finish_rewrite(state, context, NOTHING, "rebuild", is_trimmed=is_trimmed)
 
 
 def finish_rewrite(
-    state: ShardState, context: Context, outcome: Outcome, reason: str
+    state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
 ) -> CommandOutcome:
     """Give the rewritten window its version, and store it."""
     context.meta.version += 1
-    state.note_rewrite(context, outcome, reason)
+    state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
     state.touch(context)
     return Rewritten(context.meta.version), compaction_event(context)
 

@@ -2,7 +2,8 @@
 
 The leader reads the window that the context had when the new head was last its head, and sends it
 with the command. Invariants: a window has only messages of the active branch; a switch is a
-rewrite, so it is recorded. Messages are hidden and shown again by a switch to the same head.
+rewrite, so it is recorded. A switch to the same head hides messages, shows them again, or gives the
+window other settings.
 """
 
 import dataclasses
@@ -66,6 +67,11 @@ def prepare_switch(
     the command lacks the window of that branch."""
     if head.seq == context.meta.head_seq and hiding is None:
         return None
+    return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
+
+
+def head_window(context: Context, head: NewHead, hiding: Hiding | None = None) -> Window:
+    """The window that a command has for its head. Raises `Stale` if it lacks any of it."""
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
     if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
@@ -80,38 +86,55 @@ def prepare_switch(
             items, context.window.items, meta.visible(head.seq, head.prompt_seq).ranges
         )
     window.replace_items(items)
-    outcome = compact(window, state.live_plan(context, rules.window_items_max))
+    return window
+
+
+def compacted_switch(
+    state: ShardState,
+    context: Context,
+    head: NewHead,
+    window: Window,
+    rules: Rules,
+    hiding: Hiding | None = None,
+) -> Switch:
+    """The switch to a `head_window`, under the present settings."""
+    plan = state.live_plan(context, rules.window_items_max)
+    outcome = compact(window, plan)
+    if head.evicted:
+        outcome = dataclasses.replace(
+            outcome,
+            forced=plan.strategy.manual,
+            evicted=(*head.evicted, *outcome.evicted),
+            unsummarized=(*head.evicted, *outcome.unsummarized) if plan.strategy.compactor else (),
+        )
     return Switch(head, window, outcome, hiding)
 
 
 def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
     """Make the branch active, at the next version. `touch` must follow."""
     meta, head, before = context.meta, switch.head, context.meta.branch
-    outcome, was_visible = switch.outcome, meta.visible()
-    told = (
-        merged([*_told(context.window.items), *meta.window.unsummarized]) if switch.hiding else []
-    )
+    outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
+    told = merged([*told_ranges(context.window.items), *meta.window.unsummarized]) if stays else []
     meta.version += 1
-    meta.history.prompt_seq = head.prompt_seq
-    if switch.hiding is None:
+    meta.history.prompt_seq, meta.window.trimmed_for = head.prompt_seq, head.trimmed_for
+    meta.history.hiding = switch.hiding or meta.history.hiding
+    if not stays:
         meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version)
-    else:
-        meta.history.hiding = switch.hiding
     pins, visible = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.visible()
     meta.tree = replace(meta.tree, pins=tuple(sorted(seq for seq in pins if seq not in visible)))
     hidden = without(held_ranges(context.window_extents()), visible.ranges) if switch.hiding else ()
     context.window = switch.window
     plan = state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
-    if switch.hiding and plan.strategy.compactor:
+    if stays and plan.strategy.compactor:
         # The compactor makes up for the summaries that have left, and for what is shown again.
         kept = without(visible.ranges, without(was_visible.ranges, told))
-        missed = without(kept, _told(context.window.items))
+        missed = without(kept, told_ranges(context.window.items))
         outcome = dataclasses.replace(outcome, unsummarized=tuple(missed))
     bring_back(state, context, head.messages)
     # A summary in progress stays valid if both branches have all of its messages.
-    first = 1 if switch.hiding else before.shared_seq(meta.branch) + 1
+    first = 1 if stays else before.shared_seq(meta.branch) + 1
     context.mark_replaced(meta.version, first, meta.last_seq)
-    reason = "hide" if switch.hiding else "branch"
+    reason = "hide" if switch.hiding else "configuration" if stays else "branch"
     state.note_rewrite(context, outcome, reason, head.base_version, head.changed_seq, hidden)
 
 
@@ -140,7 +163,7 @@ def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
     return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
 
 
-def _told(items: Iterable[Item]) -> list[Range]:
+def told_ranges(items: Iterable[Item]) -> list[Range]:
     """The messages that a window has, or has a summary of."""
     return merged((item.seq, item.to_seq) for item in items if item.kind in (LIVE, SUMMARY))
 

@@ -6,7 +6,7 @@ plan. So its beginning stays the same from read to read, as that of the stored w
 A `Replay` does the same with a whole conversation, to compare policies.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 
 from context_node.contexts.compaction.plan import (
     NOTHING,
@@ -36,11 +36,16 @@ class Fitting:
     """A stored window under another plan. `window` is the result.
 
     It can follow the stored window as that grows, which costs only as much as the new items.
-    `joined` is called after each item, with whether the fitted window was rewritten.
+    `joined` is called after each item, with whether the fitted window was rewritten. No compaction
+    follows the messages in `batched`, whose appends had more messages.
     """
 
     def __init__(
-        self, stored: Window, plan: Plan, joined: Callable[[Window, bool], None] = lambda *_: None
+        self,
+        stored: Window,
+        plan: Plan,
+        joined: Callable[[Window, bool], None] = lambda *_: None,
+        batched: Container[int] = (),
     ) -> None:
         self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
         self.items: list[Item] = []
@@ -49,6 +54,7 @@ class Fitting:
         """Another object after each change of `window` that is not at its end."""
         self._plan = plan
         self._joined = joined
+        self._batched = batched
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
         self._rewrites = stored.rewrites
         self._newest_seq = 0
@@ -98,8 +104,8 @@ class Fitting:
         for item in items:
             self._newest_seq = max(self._newest_seq, item.to_seq)
             is_rewritten = bool(window.join(*with_needed_lines([item], window.recent)))
-            if item.kind == RECALLED:
-                continue  # It is fitted together with its question.
+            if item.kind == RECALLED or item.seq in self._batched:
+                continue  # It is fitted together with its question, or the rest of its append.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING
             self._stuck += self._stuck < STUCK_MAX and is_due(window, plan)
             if outcome.changed or is_rewritten:

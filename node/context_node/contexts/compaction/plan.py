@@ -13,7 +13,7 @@ are shortened.
 
 from collections import Counter, deque
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from math import ceil
 from typing import NamedTuple, Protocol
 
@@ -103,6 +103,8 @@ class Strategy:
     """Whether it lists the best sentences of what it removes."""
     compress: Compression | None = None
     """How the leader compresses the results of tools before it proposes them."""
+    checksum: int = field(default=0, compare=False)
+    """Of the settings that decide what it removes; see `Limits`."""
 
     @property
     def has_list(self) -> bool:

@@ -9,6 +9,7 @@ outside (`compactors`), so here they only have their configuration checked.
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar, get_args
+from zlib import crc32
 
 import msgspec
 
@@ -213,7 +214,12 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
     )
     keep_first = config.get("keep_first", strategy.keep_first)
     check_range(keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
-    return replace(strategy, keep_first=keep_first)
+    strategy = replace(strategy, keep_first=keep_first)
+    if strategy == DEFAULT_STRATEGY:
+        return strategy
+    # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
+    removing = [name, keep_first if strategy.compactor else dict(config)]
+    return replace(strategy, checksum=crc32(msgspec.json.encode(removing, order="sorted")))
 
 
 def _convert(kind: type[T], config: Mapping[str, Any], field: str) -> T:

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from context_node.contexts.api.searches import Coverage, Recall, Skipped
+from context_node.contexts.compaction.limits import Limits
 from context_node.contexts.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.contexts.shard.cluster_state import ClusterCommand
 from context_node.contexts.shard.file_state import FileCommand
@@ -30,6 +31,7 @@ from context_node.contexts.shard.splices import Splice
 from context_node.contexts.window.blocks import Quote
 from context_node.contexts.window.extents import Extent
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
+from context_node.contexts.window.ranges import Range
 from context_node.messages.parts import PartInfo
 from context_node.messages.rewrites import Rewrite
 
@@ -147,6 +149,10 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
     """The rewrites of that window, and the first message behind what has changed in it since."""
+    trimmed_for: Limits | None = None
+    """See `WindowMeta`."""
+    evicted: tuple[Range, ...] = ()
+    """The messages that have left it since, to fit the present settings."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
@@ -269,6 +275,15 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     retention: str | None = None
     """An empty one removes it."""
     basis: Basis | None = None
+    head: NewHead | None = None
+    """The window for the new settings, unless the present one serves them. It has its counts."""
+    is_override: bool = False
+    """Whether the settings are those of one call. The context's own ones apply where it omits any,
+    and they apply again after it."""
+    settings_hash: str = ""
+    """See `ContextMeta`."""
+    may_create: bool = True
+    """Whether a missing context is created, and a deleted one restored."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -633,6 +648,6 @@ def returning(command: Command) -> Sequence[StoredMessage]:
     """The messages that a command brings back to a window, with or without their bodies."""
     if type(command) is AppendMessages:
         return () if command.parent is None else command.parent.messages
-    if type(command) is SwitchBranch:
-        return command.head.messages
+    if type(command) is SwitchBranch or type(command) is PutConfig:
+        return () if command.head is None else command.head.messages
     return command.messages if type(command) is RebuildWindow else ()

@@ -18,6 +18,7 @@ from context_node.contexts.api.results import CommandResult
 from context_node.contexts.api.usage import Sums
 from context_node.contexts.compaction.compactors import Run, rewritten
 from context_node.contexts.compaction.fitting import Fitting
+from context_node.contexts.compaction.limits import Limits
 from context_node.contexts.compaction.plan import Plan
 from context_node.contexts.shard.branches import Branch, Lineage, Tree
 from context_node.contexts.shard.commands import PolicySpec
@@ -45,7 +46,7 @@ from context_node.contexts.window.extents import (
 )
 from context_node.contexts.window.items import Item, info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
-from context_node.contexts.window.ranges import Range, without
+from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.window import Totals, UnloadedPrefix, Window
 from context_node.messages.rewrites import Rewrite, with_rewrite
 
@@ -142,6 +143,17 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """Of the instructions and tools in force: its own, or those of its policy."""
     unsummarized: tuple[Range, ...] = ()
     """Messages that were evicted before the external compactor had replaced them, ascending."""
+    trimmed_for: Limits | None = None
+    """Those of the last compaction; None if the window has lost nothing to one."""
+    by_hand: tuple[Range, ...] = ()
+    """The messages that a client has replaced, ascending. A refill does not bring them back."""
+
+    def note_by_hand(self, covers: Range) -> None:
+        """A client has replaced these messages."""
+        ranges = merged([*self.by_hand, covers])
+        if len(ranges) > REWRITTEN_MAX:
+            ranges[:2] = [(ranges[0][0], ranges[1][1])]
+        self.by_hand = tuple(ranges)
 
     def give_up(self, first: int, last: int) -> None:
         """The compactor need not read the messages [first, last] from the history any more."""
@@ -215,6 +227,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
     archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
     rows: SideRows = msgspec.field(default_factory=SideRows)
     sharing: Sharing = NOT_SHARING
+    overridden: Config | None = None
+    """Its own configuration, while `config` has the settings of a call."""
+    settings_hash: str = ""
+    """The name that a call has given to the settings in force; empty if none has."""
 
     def copy(self) -> "ContextMeta":
         """A record that shares no group with this one."""
@@ -330,6 +346,16 @@ def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
     meta.window.extras = first, second, third
     is_same = digest == old.digest or not meta.last_seq
     meta.window.preamble = PreambleInfo(digest, preamble.sizes, old.version if is_same else None)
+
+
+def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recounted: bool) -> None:
+    """Put a configuration and its preamble in force. `is_recounted`: whether messages have other
+    token counts with it."""
+    if is_recounted:
+        meta.window.extras = (0, 0, 0)  # they belong to the old counts
+        meta.history.recounted_seq = meta.last_seq
+    meta.config = config
+    adopt_preamble(meta, preamble)
 
 
 def messages_budget(meta: ContextMeta) -> int:
@@ -660,7 +686,7 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
         + meta.rows.patched_bytes
         + meta.history.size_bytes
         + meta.rows.file_bytes
-        + sum(map(len, settings))
+        + sum(map(len, (*settings, *filter(None, own.overridden))))
     )
 
 

@@ -12,6 +12,7 @@ import msgspec
 
 from context_node.contexts.api.errors import VersionGone
 from context_node.contexts.compaction.explanations import UNCHANGED, Why
+from context_node.contexts.compaction.limits import Limits
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import Context
 from context_node.contexts.window.extents import (
@@ -53,6 +54,10 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
     """The open messages that the window has, or would have if they were not blank."""
+    limits: Limits = Limits()
+    """Those for which the window was made."""
+    is_trimmed: bool = False
+    """Whether it has lost anything to a compaction."""
 
     @property
     def head_seq(self) -> int:
@@ -65,11 +70,12 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 
 
 def rewrite_record(
-    context: Context, why: Why = UNCHANGED, base_version: int | None = None
+    context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
     """The present window, directly after a rewrite gave the context its version. It lacks the
-    blocks that quote other contexts."""
+    blocks that quote other contexts. `limits` are the present ones."""
     version, window = context.meta.version, context.window
+    trimmed_for = context.meta.window.trimmed_for
     own, stable_count = context.window_extents(), window.stable_count
     if context.meta.sharing.received_seq:
         own, stable_count = without_shared(own, stable_count)
@@ -92,6 +98,8 @@ def rewrite_record(
             base_version,
             rewrites=window.rewrites,
             open_seqs=_open_seqs(context),
+            limits=trimmed_for or limits,
+            is_trimmed=trimmed_for is not None,
         )
     )
 

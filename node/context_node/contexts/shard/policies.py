@@ -27,9 +27,13 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.patched_metadata import merged
 from context_node.contexts.api.searches import Recall
 from context_node.contexts.compaction.plan import Strategy, derived_trigger
-from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
+from context_node.contexts.compaction.strategies import (
+    DEFAULT_STRATEGY,
+    STRATEGY_NAMES,
+    parse_strategy,
+)
 from context_node.contexts.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
-from context_node.contexts.shard.context import Config
+from context_node.contexts.shard.context import Config, ContextMeta
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, Sizes, not_counted
 from context_node.messages.parts import encode_json
 
@@ -227,7 +231,10 @@ def _named(spec: PolicySpec, policies: dict[str, Policy]) -> Policy | None:
         return None
     policy = policies.get(spec.ref)
     if policy is None:
-        raise PolicyNotFound(f"There is no policy {spec.ref!r}; create it first.", name=spec.ref)
+        advice = "create it first."
+        if spec.ref in STRATEGY_NAMES:
+            advice = f'for the strategy of that name, give the policy {{"strategy": "{spec.ref}"}}.'
+        raise PolicyNotFound(f"There is no policy {spec.ref!r}; {advice}", name=spec.ref)
     if policy.record.deleted:
         raise PolicyDeleted(
             f"Policy {spec.ref!r} is deleted and takes no new contexts.", name=spec.ref
@@ -239,11 +246,23 @@ def _first(*values: Any) -> Any:
     return next((value for value in values if value is not None), None)
 
 
-def changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """The configuration after a PUT. Values that the command omits stay, except those that a new
-    model brings."""
-    if command.policy is not None and command.policy != old.policy:
+def changed_configs(
+    meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
+) -> tuple[Config, Config | None]:
+    """The `config` and the `overridden` of a context after a command. Raises as `first_config`."""
+    own = meta.overridden or meta.config
+    if command.policy is not None and command.policy not in (own.policy, meta.config.policy):
         _named(command.policy, policies)
+    if command.is_override:
+        config = _changed_config(own, command, policies)
+        own = msgspec.structs.replace(own, retention=config.retention)
+    else:
+        config, own = (_changed_config(each, command, policies) for each in (meta.config, own))
+    return config, None if own == config else own
+
+
+def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
+    """Values that the command omits stay, except those that a new model brings."""
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults
     # An alias that comes again without its family keeps it.

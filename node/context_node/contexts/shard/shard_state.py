@@ -13,6 +13,7 @@ from context_node.contexts.api.errors import ContextNotFound, IdempotencyConflic
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.compaction.compactors import UNSUMMARIZED_RANGES_MAX
 from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
+from context_node.contexts.compaction.limits import Limits, limits_of
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
 from context_node.contexts.shard.branches import appender_id
@@ -242,6 +243,18 @@ class ShardState:
         meta = self.live_meta(context)
         return self.build_plan(meta.config, messages_budget(meta), items_max)
 
+    def limits(self, context: Context) -> Limits:
+        """The limits under which the next command will compact the window."""
+        plan, config = context.plan, context.meta.config
+        if plan is None or self.follows_newer_policy(context):
+            plan = self.live_plan(context, Rules().window_items_max)
+        return limits_of(plan, context.window, config.model, config.tokenizer)
+
+    def needs_refill(self, context: Context) -> bool:
+        """Whether the window has lost messages that the present settings might keep."""
+        trimmed_for = context.meta.window.trimmed_for
+        return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
+
     def live_meta(self, context: Context) -> ContextMeta:
         """A context's `meta`, or a copy with the preamble of a policy that has changed since."""
         if not self.follows_newer_policy(context):
@@ -341,11 +354,14 @@ class ShardState:
         base_version: int | None = None,
         changed_seq: int | None = None,
         hidden: Sequence[Range] = (),
+        *,
+        is_trimmed: bool = False,
     ) -> None:
         """The window changed before its end: drop its cached data and store it for `at_version`.
         `command` is the reason for changes that are not from the compaction; see `Why`.
         `base_version` is as in `RewriteRecord`. `changed_seq` is the first message behind a change
-        that the window's old and new extents do not show. It has taken out the `hidden` ones."""
+        that the window's old and new extents do not show. It has taken out the `hidden` ones.
+        `is_trimmed`: the command itself has left out messages for lack of room."""
         meta, window = context.meta, context.window
         if has_blocks(window.items):
             window.replace_items(without_stale_blocks(window.items))
@@ -366,6 +382,8 @@ class ShardState:
             missed = merged([*meta.window.unsummarized, *outcome.unsummarized])
             meta.window.unsummarized = tuple(missed[-UNSUMMARIZED_RANGES_MAX:])
         why = diff_extents(before, context.window_extents(), outcome, command)
+        if is_trimmed or (why.compaction and (why.skipped or why.evicted or why.edited)):
+            meta.window.trimmed_for = self.limits(context)
         if hidden:
             why = msgspec.structs.replace(why, replaced=tuple(merged([*why.replaced, *hidden])))
         self.record_window(context, why, base_version)
@@ -376,7 +394,7 @@ class ShardState:
         """Store the present window for `at_version`."""
         for opened in context.meta.opened:
             opened.is_recorded = True
-        record = rewrite_record(context, why, base_version)
+        record = rewrite_record(context, self.limits(context), why, base_version)
         context.meta.history.size_bytes += len(record)
         self.changes.add_rewrite(context, context.meta.version, record)
 

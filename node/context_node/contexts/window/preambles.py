@@ -32,6 +32,10 @@ class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return self.instructions + self.tools
 
 
+Overridden = tuple[bytes | None, bytes | None]
+"""A context's own instructions and tools, each while a call has put another value in force."""
+
+
 class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Both settings as JSON, as the client gave them. No bytes: the setting is absent."""
 
@@ -39,6 +43,7 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tools: bytes = b""
     sizes: Sizes = Sizes()
     """By the context's tokenizer. A policy has its own in `Policy.sizes`."""
+    overridden: Overridden = (None, None)
 
     def __bool__(self) -> bool:
         return bool(self.instructions or self.tools)
@@ -48,6 +53,20 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
         if not self:
             return b""
         return blake2b(b"%b\n%b" % (self.instructions, self.tools), digest_size=16).digest()
+
+    def with_settings(
+        self, instructions: bytes | None, tools: bytes | None, *, is_override: bool
+    ) -> "Preamble":
+        """The preamble after a request, without sizes. A PUT keeps what it omits. An override gives
+        such a setting the context's own value, and remembers the own values that it replaces."""
+        values, overridden = list[bytes](), list[bytes | None]()
+        present = self.instructions, self.tools
+        for value, own, given in zip(present, self.overridden, (instructions, tools), strict=True):
+            kept = value if own is None else own
+            values.append(given if given is not None else kept if is_override else value)
+            is_replaced = kept != values[-1] and (is_override or given is None)
+            overridden.append(kept if is_replaced else None)
+        return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))
 
     def over(self, policy: "Preamble") -> "Preamble":
         """These settings, and those of the policy where they are absent."""
@@ -82,6 +101,7 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
     sizes: Sizes
     digest: bytes
     tokenizer: str
+    overridden: Overridden = (None, None)
 
 
 def changed_preamble(
@@ -97,6 +117,7 @@ def changed_preamble(
         old.instructions if change.instructions is None else change.instructions,
         old.tools if change.tools is None else change.tools,
         change.sizes,
+        change.overridden,
     )
     if new.digest() != change.digest or (new and change.tokenizer != tokenizer):
         raise not_counted()

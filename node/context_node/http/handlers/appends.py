@@ -30,8 +30,10 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Append, Delta, NewMessage, ReadWindow
 from context_node.contexts.api.results import Appended, ErrorResult
+from context_node.contexts.window.items import SYSTEM_ROLES
 from context_node.http.auth import require
 from context_node.http.calls import Call, check_content_type, read_body
+from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import window_with_files
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
@@ -52,6 +54,7 @@ from context_node.messages.file_stubs import (
     written,
 )
 from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
+from context_node.messages.parts import RESULT, part_kind
 from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Scope
 from context_node.service.service import Service
@@ -92,14 +95,17 @@ async def append_messages(
         batch=body.messages is not None,
         if_version=body.if_version,
         if_seq=body.if_seq,
-        create=query.create,
+        create=query.create and not (query.unless_answer and _is_answer(messages[0])),
         key=key,
         model=query.model,
         model_family=query.model_family,
         parent=body.parent,
         replaces=body.replaces,
         recall=query.recall,
+        settings=call_settings(call, body),
     )
+    if operation.settings is not None and query.model is not None:
+        raise InvalidRequest("With settings, give the model there.", field="model")
     read = None if body.window is None else _window_read(call, body.window)
     async with (
         service.files.upload(context_id, upload.contents, call.environment.renew_deadline)
@@ -157,6 +163,12 @@ async def _new_messages(
     if body.messages is None:
         raise InvalidRequest("message is required (or messages, for a batch).", field="message")
     return await upload.read_messages(body.messages, format, "messages")
+
+
+def _is_answer(message: NewMessage) -> bool:
+    """Whether a model or a tool has written a message."""
+    is_result = any(part_kind(part) == RESULT for part in message.parts)
+    return is_result or message.role not in ("user", *SYSTEM_ROLES)
 
 
 def _with_window_version(message: NewMessage, window_version: int) -> NewMessage:

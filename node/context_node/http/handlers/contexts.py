@@ -14,6 +14,7 @@ from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unavailable
 from context_node.contexts.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.contexts.api.requests import (
+    CallSettings,
     ChooseBranch,
     Fork,
     ListContexts,
@@ -37,7 +38,15 @@ from context_node.http.routing import (
     WRITE_ERRORS,
     Routes,
 )
-from context_node.http.schema.bodies import BranchBody, ContextBody, ForkBody, PatchBody, PolicyBody
+from context_node.http.schema.bodies import (
+    BranchBody,
+    CallBody,
+    ContextBody,
+    ForkBody,
+    PatchBody,
+    PolicyBody,
+    SettingsBody,
+)
 from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
@@ -169,10 +178,25 @@ async def switch_branch(
 
 
 def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
+    if body.metadata is not None:
+        check_metadata(body.metadata, "metadata", call.limits.metadata_bytes_max)
+    return msgspec.structs.replace(
+        _settings(call, body), metadata=body.metadata, recount=body.recount is True, key=key
+    )
+
+
+def call_settings(call: Call, body: CallBody) -> CallSettings | None:
+    """The settings that a request carries; None if it has none. Raises an `ApiError`."""
+    if body.settings is None and body.settings_hash is None:
+        return None
+    given = None if body.settings is None else _settings(call, body.settings)
+    return CallSettings(given, body.settings_hash or "")
+
+
+def _settings(call: Call, body: SettingsBody) -> PutContext:
     limits, instructions = call.limits, body.instructions
-    for name, given in (("metadata", body.metadata), ("default_metadata", body.default_metadata)):
-        if given is not None:
-            check_metadata(given, name, limits.metadata_bytes_max)
+    if body.default_metadata is not None:
+        check_metadata(body.default_metadata, "default_metadata", limits.metadata_bytes_max)
     check_ratios(body.trigger_ratio, body.target_ratio)
     return PutContext(
         token_budget=body.token_budget,
@@ -182,12 +206,9 @@ def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
         tokenizer=body.tokenizer,
         model=body.model,
         model_family=body.model_family,
-        metadata=body.metadata,
         default_metadata=body.default_metadata,
-        recount=body.recount is True,
         instructions=None if instructions is UNSET else instructions_json(instructions, limits),
         tools=None if body.tools is UNSET else tools_json(body.tools, limits),
-        key=key,
         retention=None if body.retention is UNSET else valid_retention(body.retention),
     )
 

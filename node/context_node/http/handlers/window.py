@@ -5,17 +5,25 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, Compact, ReadWindow, Usage
-from context_node.contexts.api.views import ContextView, WindowChange
+from context_node.contexts.api.requests import (
+    TOKEN_BUDGET_MAX,
+    CallSettings,
+    Compact,
+    PutContext,
+    ReadWindow,
+    Usage,
+)
+from context_node.contexts.api.views import ContextView, WindowChange, WindowJson
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.auth import require
 from context_node.http.calls import Call
 from context_node.http.handlers.appends import read_upload
-from context_node.http.handlers.contexts import check_min_version, shown_context
+from context_node.http.handlers.contexts import call_settings, check_min_version, shown_context
 from context_node.http.handlers.media import json_for_clients, window_with_files, with_window
+from context_node.http.responses import Forbidden
 from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
-from context_node.http.schema.bodies import CompactBody, UsageBody
+from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
 from context_node.messages.file_stubs import file_keys
@@ -41,6 +49,41 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
 
     Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. With `base`, the
     response has only what is new."""
+    window = await call.service.windows.window(context_id, _read(call, query))
+    return await _window_response(call, context_id, query, window)
+
+
+@routes.add(
+    "POST",
+    CONTEXT + "/context",
+    READ,
+    PATH,
+    returns=WindowResponse | FormattedWindow,
+    is_write=True,
+    is_frequent=True,
+)
+async def get_window_for_settings(
+    call: Call, context_id: str, query: WindowQuery, body: CallBody
+) -> web.Response:
+    """Read the window for the settings of this call.
+
+    It is safe to repeat. If other settings are in force, the key also needs the scope `write`."""
+    if query.at_version is not None:
+        raise InvalidRequest("An earlier window has no settings; use GET.", field="at_version")
+    settings = call_settings(call, body) or CallSettings(PutContext())
+    read = msgspec.structs.replace(_read(call, query), etag=None)
+    may_write = Scope.WRITE in call.identity.scopes
+    window = await call.service.appends.window_for(context_id, settings, read, may_write)
+    if window is None:
+        raise Forbidden(
+            "The context has other settings in force. To change them, the API key needs the scope"
+            " write; without settings, it gets the window as it is.",
+            scope=Scope.WRITE.value,
+        )
+    return await _window_response(call, context_id, query, window)
+
+
+def _read(call: Call, query: WindowQuery) -> ReadWindow:
     is_about_past = query.at_version is not None or query.explain
     if is_about_past and query.if_version is not None:
         name = "explain" if query.at_version is None else "at_version"
@@ -49,7 +92,7 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
         )
     if query.nearest is not None and query.at_version is None:
         raise InvalidRequest("nearest needs at_version; add it, or omit nearest.", field="nearest")
-    read = ReadWindow(
+    return ReadWindow(
         format=query.format,
         model=query.model,
         model_family=query.model_family,
@@ -64,8 +107,12 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
         has_references=query.media == "reference",
         has_segments=query.segments,
     )
-    window = await call.service.windows.window(context_id, read)
-    if not is_about_past:
+
+
+async def _window_response(
+    call: Call, context_id: str, query: WindowQuery, window: WindowJson
+) -> web.Response:
+    if query.at_version is None and not query.explain:
         check_min_version(query.min_version, window.version)
     call.headers = {"ETag": window.etag, "Cache-Control": "no-cache"}
     if window.pieces is None:

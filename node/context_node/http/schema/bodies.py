@@ -41,6 +41,15 @@ Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")
 ]
 Batch = Annotated[list[msgspec.Raw], Meta(min_length=1, extra_json_schema={"x-items": MESSAGE})]
+SettingsHash = Annotated[
+    str,
+    Meta(
+        min_length=1,
+        max_length=64,
+        description="A name for the settings, such as their hash. While they are in force, later"
+        " calls can send it alone. Otherwise those get 409 `settings_needed`.",
+    ),
+]
 NodeNumber = Annotated[int, Meta(ge=1, le=2**22)]
 ReplicaId = Annotated[int, Meta(ge=1, le=2**62)]
 Time = Annotated[int, Meta(ge=0, le=2**45)]
@@ -86,6 +95,57 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """The message is only for the history: no model gets it."""
 
 
+class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The policy for compacting the window: either a `strategy` with its `config` and `recall`,
+    or `ref`, the name of a policy. With `recall`, the strategy is `last_n` by default."""
+
+    strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
+    config: JsonObject | None = None
+    ref: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
+    recall: Recall | None = None
+
+
+class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings of one call. The context's own apply where it omits any, and a context that the
+    call creates gets them as its own. `instructions` and `tools` count against the budget and come
+    with each window; with `null`, those of the named policy apply. `default_metadata` adds the
+    fields that the metadata lacks. That and `retention` stay after the call."""
+
+    token_budget: Budget | None = None
+    trigger_ratio: Ratio | None = None
+    """Compaction starts above this share of the room."""
+    target_ratio: Ratio | None = None
+    """Compaction ends at or below this share of the room. Must be less than `trigger_ratio`."""
+    policy: PolicyBody | None = None
+    tokenizer: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
+    model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+    """The model that gets the windows. It decides `token_budget` and `tokenizer`, unless these are
+    set."""
+    model_family: ModelFamily | None = None
+    default_metadata: MetadataObject | None = None
+    instructions: Instructions | UnsetType | None = UNSET
+    tools: Tools | UnsetType | None = UNSET
+    retention: Retention | UnsetType | None = UNSET
+
+
+class ContextBody(SettingsBody, frozen=True):
+    """The configuration of a context. Omitted fields keep their values. In a new context they get
+    the cluster's defaults. `instructions` and `tools` count against the budget and come with each
+    window; `null` removes them, so that those of the named policy apply. `metadata` replaces the
+    metadata; `default_metadata` only adds the fields that it lacks."""
+
+    metadata: MetadataObject | None = None
+    recount: bool | None = None
+    """Recount the window, also given counts."""
+
+
+class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings for which the window is wanted."""
+
+    settings: SettingsBody | None = None
+    settings_hash: SettingsHash | None = None
+
+
 class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The window that an append returns. The fields are the parameters of a read of the window.
     The key also needs the scope `read`."""
@@ -99,10 +159,10 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     base: Base | None = None
 
 
-class AppendBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+class AppendBody(CallBody, frozen=True):
     """Either `message`, or `messages` for an atomic batch. They join the active branch, or begin
     a new one: behind the message `parent` (0: at the beginning), or as an alternative to the
-    message `replaces`. Both take a seq or a message id."""
+    message `replaces`. Both take a seq or a message id. `settings` are put in force first."""
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
     messages: Batch | None = None
@@ -144,42 +204,6 @@ class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fals
     changes: Annotated[list[NewText], Meta(max_length=64)]
     open: bool | None = None
     window_version: Count | None = None
-
-
-class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The policy for compacting the window: either a `strategy` with its `config` and `recall`,
-    or `ref`, the name of a policy. With `recall`, the strategy is `last_n` by default."""
-
-    strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
-    config: JsonObject | None = None
-    ref: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
-    recall: Recall | None = None
-
-
-class ContextBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The configuration of a context. Omitted fields keep their values. In a new context they get
-    the cluster's defaults. `instructions` and `tools` count against the budget and come with each
-    window; `null` removes them, so that those of the named policy apply. `metadata` replaces the
-    metadata; `default_metadata` only adds the fields that it lacks."""
-
-    token_budget: Budget | None = None
-    trigger_ratio: Ratio | None = None
-    """Compaction starts above this share of the room."""
-    target_ratio: Ratio | None = None
-    """Compaction ends at or below this share of the room. Must be less than `trigger_ratio`."""
-    policy: PolicyBody | None = None
-    tokenizer: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
-    model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
-    """The model that gets the windows. It decides `token_budget` and `tokenizer`, unless these are
-    set."""
-    model_family: ModelFamily | None = None
-    metadata: MetadataObject | None = None
-    default_metadata: MetadataObject | None = None
-    recount: bool | None = None
-    """Recount the window, also given counts."""
-    instructions: Instructions | UnsetType | None = UNSET
-    tools: Tools | UnsetType | None = UNSET
-    retention: Retention | UnsetType | None = UNSET
 
 
 class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

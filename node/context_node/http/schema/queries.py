@@ -68,7 +68,10 @@ class MessageQuery(ReadQuery, frozen=True):
 
 class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     create: bool = False
-    """Create a missing context with the cluster's defaults."""
+    """Create a missing context, with the `settings` of the request or the cluster's defaults."""
+    unless_answer: bool = False
+    """Do not create it if the first message is from a model or a tool. Its chat may have been
+    erased while they worked."""
     format: Format | None = None
     """The SDK that wrote the messages. The default is their shape."""
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None

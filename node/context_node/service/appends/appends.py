@@ -8,8 +8,8 @@ a plain history.
 
 import asyncio
 import logging
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -31,10 +31,10 @@ from context_node.contexts.api.errors import (
     VersionGone,
     accepted,
 )
-from context_node.contexts.api.requests import Append, NewMessage, ReadWindow
+from context_node.contexts.api.requests import Append, CallSettings, NewMessage, ReadWindow
 from context_node.contexts.api.results import Appended, ErrorResult
 from context_node.contexts.api.views import WindowJson
-from context_node.contexts.apply.checks import model_basis, window_basis
+from context_node.contexts.apply.checks import check_active, model_basis, window_basis
 from context_node.contexts.shard.commands import (
     AppendMessages,
     Defaults,
@@ -44,7 +44,7 @@ from context_node.contexts.shard.commands import (
     PutConfig,
     key_use,
 )
-from context_node.contexts.shard.context import Config, Context
+from context_node.contexts.shard.context import ACTIVE, Config, Context
 from context_node.contexts.shard.policies import first_config, recall_for, strategy_for
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import not_found
@@ -52,8 +52,15 @@ from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
+from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_seq, require_context, until_visible, window_bytes
+from context_node.service.lookups import (
+    find_context,
+    find_seq,
+    require_context,
+    until_visible,
+    window_bytes,
+)
 from context_node.service.preparation import (
     MessagePreparer,
     count_open_cuts,
@@ -97,13 +104,14 @@ class Retry:
 
 @dataclass(kw_only=True, eq=False)
 class Appends(Operations):
-    """The operations that append whole messages."""
+    """The operations that append whole messages, or read a window for the settings of a call."""
 
     windows: WindowReads
     histories: HistoryReader
     loader: WindowLoader
     preparer: MessagePreparer
     recaller: Recaller
+    settings: ContextSettings
     defaults: Defaults
 
     @write(On.SHARD_LEADER)
@@ -112,9 +120,11 @@ class Appends(Operations):
 
         Raises `ContextNotFound`, `ContextTombstoned`, `VersionConflict` for `if_version` and
         `if_seq`, `MessageNotFound` for `parent` and `replaces`,
-        `IdempotencyConflict`, and `OutcomeUnknown` if they may still be appended.
+        `IdempotencyConflict`, `SettingsNeeded`, and `OutcomeUnknown` if they may still be appended.
         """
-        return await self._append(self.shards.replica_for(context_id), context_id, request)
+        replica = self.shards.replica_for(context_id)
+        async with nullcontext() if request.settings is None else self.settings.turn(context_id):
+            return await self._append(replica, context_id, request)
 
     @write(On.SHARD_LEADER)
     async def step(
@@ -126,12 +136,55 @@ class Appends(Operations):
             timeout_s = min(timeout_s, self.router.wait_s_max)
         until_s = asyncio.get_running_loop().time() + timeout_s
         replica = self.shards.replica_for(context_id)
-        appended = await self._append(replica, context_id, request)
+        async with nullcontext() if request.settings is None else self.settings.turn(context_id):
+            appended = await self._append(replica, context_id, request, read)
+            window = self._window(replica, context_id, request.settings, read)
+            return await self._stepped(context_id, appended, window, until_s)
+
+    @write(On.SHARD_LEADER)
+    async def window_for(
+        self, context_id: str, settings: CallSettings, read: ReadWindow, may_write: bool
+    ) -> WindowJson | None:
+        """The window for the settings of a call. None if they are not in force, unless it
+        `may_write`. Raises `SettingsNeeded`, and as `WindowReads.window`."""
+        async with self.settings.turn(context_id):
+            replica, context = await find_context(self.shards, context_id)
+            if may_write and context.meta.status == ACTIVE:
+                if_version = await self.settings.apply(
+                    replica, context_id, settings, read, if_version=read.if_version
+                )
+                read = replace(read, if_version=if_version)
+            elif settings.given == NO_CHANGE:  # It asks for nothing, and cannot change anything.
+                return await self.windows.read_on(replica, context_id, read)
+            elif not self.settings.are_in_force(replica, context_id, settings):
+                if settings.given is None:
+                    raise settings_needed()
+                check_active(context)
+                return None
+            else:
+                return await self.windows.read_on(replica, context_id, read)
+            return await self._window(replica, context_id, settings, read)
+
+    async def _window(
+        self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
+    ) -> WindowJson:
+        """The window for settings that were just put in force. No read barrier is needed: the
+        replica has applied the call, and all writes before it (H5)."""
+        window = await self.windows.read_on(replica, context_id, read)
+        if settings is not None and not self.settings.are_in_force(
+            replica, context_id, settings, read
+        ):
+            require_context(replica, context_id)
+            raise Unavailable("A new leader has changed the settings; read the window again.")
+        return window
+
+    async def _stepped(
+        self, context_id: str, appended: Appended, reading: Awaitable[WindowJson], until_s: float
+    ) -> Stepped:
         error: ApiError
         try:
-            # No read barrier: the replica has applied the append, and all writes before it (H5).
             async with asyncio.timeout_at(until_s):
-                window = await self.windows.read_on(replica, context_id, read)
+                window = await reading
             if self.router is None or sum(map(len, window.pieces or ())) <= FORWARDED_BYTES_MAX:
                 return Stepped(appended, window)
             error = Unavailable("The window is too large for this response; read it with GET.")
@@ -149,14 +202,27 @@ class Appends(Operations):
             error = Unavailable("The window was not rendered; read it with GET.")
         return Stepped(appended, error=ErrorResult(error.code, error.message, dict(error.details)))
 
-    async def _append(self, replica: Replica, context_id: str, request: Append) -> Appended:
+    async def _append(
+        self, replica: Replica, context_id: str, request: Append, read: ReadWindow | None = None
+    ) -> Appended:
         starts = _branch_starts(request.messages) if request.batch else []
+        call = request.settings
+        if_version = await self.settings.apply(
+            replica,
+            context_id,
+            call,
+            read,
+            if_version=request.if_version,
+            may_create=request.create,
+        )
+        if call is not None and call.given != NO_CHANGE:  # It must not begin without them.
+            request = replace(request, create=False)
         if not starts:
-            return await self._append_branch(replica, context_id, request)
+            return await self._append_branch(replica, context_id, request, if_version)
         # Each branch needs the window of its parent, so it is a command of its own.
         messages = request.messages
         part = replace(request, messages=messages[: starts[0]], recall=False)
-        whole = await self._append_branch(replica, context_id, part)
+        whole = await self._append_branch(replica, context_id, part, if_version)
         for start, end in pairwise([*starts, len(messages)]):
             first, parent = messages[start], messages[start].parent or 0
             if first.seq is not None:
@@ -183,13 +249,21 @@ class Appends(Operations):
             )
         return whole
 
-    async def _append_branch(self, replica: Replica, context_id: str, request: Append) -> Appended:
-        """Append messages of which each follows the one before."""
-        attempt = partial(self._try_append, replica, context_id, request, Retry())
+    async def _append_branch(
+        self, replica: Replica, context_id: str, request: Append, if_version: int | None = None
+    ) -> Appended:
+        """Append messages of which each follows the one before. `if_version` is that of the
+        request, after its settings have changed the window."""
+        attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
         return await self.proposer.repeat(context_id, attempt)
 
     async def _try_append(
-        self, replica: Replica, context_id: str, request: Append, retry: Retry
+        self,
+        replica: Replica,
+        context_id: str,
+        request: Append,
+        if_version: int | None,
+        retry: Retry,
     ) -> Appended:
         create = (
             defaults_for(request.model, self.defaults, request.model_family)
@@ -224,7 +298,7 @@ class Appends(Operations):
             rules=self.rules,
             messages=messages,
             batch=request.batch,
-            if_version=request.if_version,
+            if_version=if_version,
             if_seq=request.if_seq,
             create=create,
             key=_key_use(request, messages),

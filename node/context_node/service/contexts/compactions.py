@@ -41,7 +41,7 @@ from context_node.contexts.shard.context import (
     extra_tokens,
     opening_tokens,
 )
-from context_node.contexts.shard.policies import changed_config, first_config
+from context_node.contexts.shard.policies import changed_configs, first_config
 from context_node.contexts.shard.prepared_messages import PreparedMessage
 from context_node.contexts.shard.shard_state import ShardState
 from context_node.contexts.window.items import (
@@ -220,7 +220,7 @@ class Compactions(Operations):
             ) from None
 
     async def _preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
-        command = self.writes.put_command(context_id, request.settings)
+        command = self.writes.settings.command(context_id, request.settings)
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
         state = replica.machine
@@ -240,7 +240,7 @@ class Compactions(Operations):
             await until_visible(replica, context_id)
             context = require_context(replica, context_id)
             now = context.meta.config
-            new = changed_config(now, command, state.policies)
+            new, _ = changed_configs(context.meta, command, state.policies)
             error, own = calibration(context.meta), context.preamble
             items = await self._newest(replica, context)
         trials = []

@@ -19,8 +19,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import gather_all, reserve_memory
 from context_node.contexts.api.errors import (
     ContextNotFound,
-    PolicyDeleted,
-    Unprocessable,
     VersionConflict,
     accepted,
 )
@@ -32,12 +30,11 @@ from context_node.contexts.api.requests import (
     PutContext,
     Usage,
 )
-from context_node.contexts.api.results import Put, Rewritten
+from context_node.contexts.api.results import Rewritten
 from context_node.contexts.api.views import ContextView, StoredContext
 from context_node.contexts.apply.checks import (
     check_active,
     check_seq,
-    model_basis,
     version_basis,
     window_basis,
 )
@@ -45,33 +42,27 @@ from context_node.contexts.apply.pins import check_may_pin
 from context_node.contexts.shard.audit import NO_ACTOR, Actor
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
-    Basis,
-    Defaults,
     KeyUse,
     PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
     Purge,
-    PutConfig,
     ReportUsage,
     SwitchBranch,
     Tombstone,
     key_use,
 )
 from context_node.contexts.shard.context import (
-    ACTIVE,
-    Config,
     Context,
 )
 from context_node.contexts.shard.hiding import Hiding
-from context_node.contexts.shard.policies import changed_config, changed_metadata, first_config
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.window.extents import held_ranges
-from context_node.contexts.window.items import MARKER
 from context_node.contexts.window.ranges import merged
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import reported_extra
+from context_node.service.contexts.settings import ContextSettings
 from context_node.service.history import patched_rows
 from context_node.service.lookups import (
     describe_context,
@@ -80,22 +71,14 @@ from context_node.service.lookups import (
     find_view,
     find_with_memory,
     require_context,
-    window_bytes,
 )
-from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
     MessagePreparer,
     count_open_cuts,
-    count_policy,
-    defaults_for,
-    defers,
-    preamble_change,
-    tools_in_force,
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.tokens import find_rates
 
 GENERATED_ID_BYTES = 30
 """Length of `random_id` and `derived_id`."""
@@ -109,7 +92,7 @@ class Writes(Operations):
     withdrawals: Withdrawals
     loader: WindowLoader
     preparer: MessagePreparer
-    defaults: Defaults
+    settings: ContextSettings
     has_archive: bool
     random_bytes: Callable[[int], bytes]
 
@@ -117,89 +100,13 @@ class Writes(Operations):
     async def put_context(self, context_id: str, request: PutContext) -> StoredContext:
         """Create a context or change its configuration. A PUT that changes nothing writes
         nothing."""
-        async with self.withdrawing(context_id):
-            attempt = partial(self._put_context, context_id, request)
-            return await self.proposer.repeat(context_id, attempt)
+        replica = self.shards.replica_for(context_id)
+        is_created = await self.settings.put(replica, context_id, request)
+        return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
     def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
         """For a write after which other contexts may have to lose their quotes of this one."""
         return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
-
-    async def _put_context(self, context_id: str, request: PutContext) -> StoredContext:
-        command = self.put_command(context_id, request)
-        replica = self.shards.replica_for(context_id)
-        await replica.read_barrier()
-        context = replica.context(context_id)
-        try:
-            command = await self._with_counts(replica, context, command, request)
-        except (PolicyDeleted, Unprocessable):
-            if request.key is None:
-                raise  # With a key it may be a retry, which gets its first result.
-        if context is not None and _changes_nothing(context, command, replica):
-            return StoredContext(False, describe_context(replica, context, has_preamble=True))
-        result = cast(Put, accepted(await replica.propose(command)))
-        return StoredContext(result.created, find_view(replica, context_id, has_preamble=True))
-
-    async def _with_counts(
-        self, replica: Replica, context: Context | None, command: PutConfig, request: PutContext
-    ) -> PutConfig:
-        """The command with the token counts that its new configuration needs."""
-        policies = replica.machine.policies
-        if context is None:
-            config = first_config(command, policies)
-        else:
-            config = changed_config(context.meta.config, command, policies)
-        tokenizer = config.tokenizer
-        # If another request creates the context first, it has another basis than this empty one.
-        basis, items, tools = Basis("", ""), None, b""
-        if context is not None:
-            basis = model_basis(context.meta.config)
-            own = context.preamble.tools
-            old = tools_in_force(replica, context.meta.config, own)
-            tools = tools_in_force(replica, config, own if request.tools is None else request.tools)
-            loads_differ = tools != old and (defers(tools) or defers(old))
-            if request.recount or loads_differ or _counts_differ(context.meta.config, config):
-                basis = version_basis(context)
-                await reserve_memory(window_bytes(context))
-                await replica.load_window(context.id)
-                context = require_context(replica, context.id)
-                items = [item for item in context.window.items_from(0) if item.kind != MARKER]
-        await count_policy(replica, config.policy.ref, tokenizer, command.at_ms)
-        preamble = await preamble_change(
-            context, request.instructions, request.tools, tokenizer, recount=request.recount
-        )
-        command = replace(command, preamble=preamble, basis=basis)
-        if items is None:
-            return command
-        recounts = await self.preparer.recount(
-            items, tokenizer, config.model, tools, keeps_given=not request.recount
-        )
-        return replace(command, recounts=recounts)
-
-    def put_command(self, context_id: str, request: PutContext) -> PutConfig:
-        """The command for `put_context`, without new token counts."""
-        check_numbers(
-            request.token_budget, request.trigger_ratio, request.target_ratio, request.tokenizer
-        )
-        spec = policy_spec(request.policy)
-        metadata = None if request.metadata is None else encode_json(request.metadata)
-        defaults = request.default_metadata
-        return PutConfig(
-            context_id=context_id,
-            at_ms=self.now_ms(),
-            rules=self.rules,
-            defaults=defaults_for(request.model, self.defaults, request.model_family),
-            token_budget=request.token_budget,
-            trigger_ratio=request.trigger_ratio,
-            target_ratio=request.target_ratio,
-            policy=spec,
-            tokenizer=request.tokenizer,
-            metadata=metadata,
-            key=key_use(request.key, encode_json(replace(request, key=None))),
-            sets_model=request.model is not None,
-            default_metadata=encode_json(defaults) if defaults else None,
-            retention=request.retention,
-        )
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
         """An id for a new context: `prefix`, and a part that sorts by time. With an idempotency
@@ -431,21 +338,6 @@ def _chosen_seq(replica: Replica, context: Context, request: ChooseBranch) -> in
     if request.relation == "before":
         return tree.parent(seq)
     return tree.newest_leaf(seq, context.meta.last_seq) if request.relation == "through" else seq
-
-
-def _counts_differ(old: Config, new: Config) -> bool:
-    """Whether the same message costs something else under the two configurations."""
-    old_rates, new_rates = (find_rates(each.tokenizer, each.model) for each in (old, new))
-    return old.tokenizer != new.tokenizer or old_rates != new_rates
-
-
-def _changes_nothing(context: Context, command: PutConfig, replica: Replica) -> bool:
-    meta = context.meta
-    if command.key is not None or command.recounts or command.preamble or meta.status != ACTIVE:
-        return False
-    if changed_metadata(meta.metadata, command) != meta.metadata:
-        return False
-    return changed_config(meta.config, command, replica.machine.policies) == meta.config
 
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"

@@ -57,6 +57,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
 from context_node.service.positions import find_positions, stored_meta
+from context_node.service.preparation import tools_in_force
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
@@ -288,7 +289,8 @@ class MessageErasures(Operations):
         find = partial(_uncounted, context.id, seq, archived, self.rules.window_items_max)
         sealed = await replica.on_copy(context.id, find)
         with suppress(Overloaded):  # Without the vocabulary, they get upper bounds.
-            return await self.loader.recounts(context, sealed)
+            tools = tools_in_force(replica, context.meta.config, context.preamble.tools)
+            return await self.loader.recounts(context.meta, tools, sealed)
         return ()
 
 

@@ -52,7 +52,7 @@ from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewri
 from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.shard.sharing import Sharing
 from context_node.contexts.window.extents import Extent, WithBody, without_shared
-from context_node.contexts.window.preambles import Preamble, encode_preamble
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
 from context_node.messages.parts import encode_json
 from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.replication.command_needs import id_rows
@@ -61,6 +61,7 @@ from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_QUERY, patched_rows
 from context_node.service.lookups import describe_context, find_context, find_with_memory
+from context_node.service.preparation import tools_in_force
 from context_node.service.routing import On, Operations, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
@@ -166,7 +167,7 @@ class Forks(Operations):
         except (OutcomeUnknown, FileNotFound):
             raise Stale(INTERRUPTED) from None
         await self.fork_messages(source_id, plan.point, plan.point.seq + 1)  # checks the source
-        preamble = encode_preamble(plan.preamble) if plan.preamble else b""
+        preamble = encode_preamble(plan.preamble) if plan.preamble != NO_PREAMBLE else b""
         window = replace(new_window(plan.extents, meta.version), rewrites=plan.rewrites)
         return parts, Completion(copy.end(fork_id, meta, window, preamble), plan.patched)
 
@@ -228,16 +229,18 @@ class Forks(Operations):
             if seq < old.last_seq:
                 version = await past.version_at_message(seq)
             window = await past.at_message(old, seq)
-            extents = await self.loader.counted_extents(source, window.extents, window.messages)
+            tools = tools_in_force(replica, old.config, preamble.tools)
+            extents = await self.loader.counted_extents(old, tools, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq = window.rewrites, window.changed_seq
+            old.window.trimmed_for = window.trimmed_for
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         source = _unchanged(replica, source_id, point)
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
         await replica.stored()
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(source_id, old, point, prompt_seq)
-        meta.rows.preamble_revision = int(bool(preamble))
+        meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
         if request.metadata is not None:
             meta.metadata = encode_json(request.metadata)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.

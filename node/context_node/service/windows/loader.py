@@ -1,9 +1,9 @@
 """Reads old messages for a window: the one way from the history back to the model.
 
-A rebuild, a pin, a late tool result, an erasure, a switch of the branch and a fork all return
-messages to a window. They get them here: from memory, the database or the archive, without what was
-erased, and counted for the context's present model (W1, H8). Their commands carry a `window_basis`
-from before the read.
+A rebuild, a refill, a pin, a late tool result, an erasure, a switch of the branch and a fork all
+return messages to a window. They get them here: from memory, the database or the archive, without
+what was erased, and counted for the context's present model (W1, H8). Their commands carry a
+`window_basis` from before the read.
 
 The history keeps the counts that a message got at its append. They are those of another model if
 its seq is at most `HistoryMeta.recounted_seq`.
@@ -12,6 +12,7 @@ its seq is at most `HistoryMeta.recounted_seq`.
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -21,19 +22,26 @@ from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
 from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
 from context_node.contexts.apply.recounts import recounted_items
 from context_node.contexts.apply.rewrites import restored_item
-from context_node.contexts.apply.switches import pinned_seqs, whole_messages
+from context_node.contexts.apply.switches import pinned_seqs, told_ranges, whole_messages
 from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX
-from context_node.contexts.shard.branches import Branch
+from context_node.contexts.compaction.fitting import Fitting
+from context_node.contexts.compaction.limits import limits_of
+from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_node.contexts.shard.branches import Branch, seqs_in
 from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage
-from context_node.contexts.shard.context import LONG_ITEMS, Context, ContextMeta
-from context_node.contexts.window.extents import Extent, restore_items, to_extents
+from context_node.contexts.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
+from context_node.contexts.window.extents import Extent, held_ranges, restore_items, to_extents
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
+from context_node.contexts.window.preambles import Preamble
+from context_node.contexts.window.ranges import Range, without
 from context_node.contexts.window.units import opens_call
+from context_node.contexts.window.window import Window
 from context_node.messages.parts import RESULT
 from context_node.replication.replica import Replica
 from context_node.service.history import ROWS_PER_QUERY, HistoryReader
+from context_node.service.preparation import tools_in_force
 from context_node.service.windows.past_windows import PastWindows
+from context_node.service.windows.refills import Wanted
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
 """Size of the messages on each side of a message at which the search for its unit ends."""
@@ -45,8 +53,11 @@ CALLS_MAX = 16
 """Maximum number of calls that one append brings back. The results of others stay in the history
 only."""
 
-Recounter = Callable[[Context, Sequence[Item]], Awaitable[tuple[Recount, ...]]]
-"""Counts items for the present model and tools of a context."""
+REPLAYED_HERE_MAX = 50
+"""Number of messages above which a thread compacts a refill. Each may cause a compaction."""
+
+Recounter = Callable[[Sequence[Item], str, str, bytes], Awaitable[tuple[Recount, ...]]]
+"""Counts items for a tokenizer, a model and its tools."""
 
 
 class WindowLoader:
@@ -73,7 +84,7 @@ class WindowLoader:
             and size < RETURNING_BYTES_MAX
         ):
             rows = await self.histories.stored_messages(replica, context, ranges)
-            messages[:0] = rows = await self._counted(context, rows)
+            messages[:0] = rows = await self._counted(replica, context, rows)
             tokens += sum(restored_item(row).tokens for row in rows)
             size += sum(len(row.body) for row in rows)
             end = ranges[0][0]
@@ -98,7 +109,7 @@ class WindowLoader:
                 size += sum(len(row.body) for row in rows)
                 edge = ranges[0][0] if is_before else ranges[-1][1] + 1
                 await next_slice()
-        return tuple(await self._counted(context, find_unit(around, seq, call_id)))
+        return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
         """Message `seq`, and the messages that have nothing but results of its calls."""
@@ -162,22 +173,31 @@ class WindowLoader:
             await replica.load_window(context.id)
         if seq == context.meta.head_seq:
             return NewHead(seq)
-        return await self.window_at(replica, context, context.meta, seq)
+        return await self.window_at(replica, context, replica.machine.live_meta(context), seq)
 
     async def window_at(
-        self, replica: Replica, context: Context, meta: ContextMeta, seq: int
+        self,
+        replica: Replica,
+        context: Context,
+        meta: ContextMeta,
+        seq: int,
+        changed: Preamble | None = None,
     ) -> NewHead:
-        """As `new_head`, for any message, and without what `meta` hides. The caller awaits
-        `Replica.load_window` first."""
-        past = PastWindows(self.histories, replica, context)
+        """As `new_head`, for any message, for the settings of `meta`, and without what it hides.
+        If these are new settings, `changed` is the context's own preamble with them. The caller
+        awaits `Replica.load_window` first."""
+        past, config = PastWindows(self.histories, replica, context), meta.config
+        plan = replica.machine.build_plan(config, messages_budget(meta), self._items_max)
+        limits = limits_of(plan, context.window, config.model, config.tokenizer)
         present, items = [*map(replace, context.window_extents())], context.window.items_from(0)
         as_stored = partial(_as_stored, items, meta.tree.branch(seq))
         held = await in_thread_if(len(items) > LONG_ITEMS, as_stored)
-        window = await past.at_message(meta, seq, held, present)
-        base_version, prompt_seq, extents, found, rewrites, changed_seq = window
-        branch = meta.visible(seq, prompt_seq)
+        wanted = Wanted(plan, limits, is_change=changed is not None)
+        window = await past.at_message(meta, seq, held, present, wanted)
+        extents, changes = window.extents, [window.changed_seq]
+        branch = meta.visible(seq, window.prompt_seq)
         pins = {each for each in (*meta.tree.pins, *pinned_seqs(present)) if each in branch}
-        rows = {row.seq: row for row in found}
+        rows = {row.seq: row for row in window.messages}
         if pins != pinned_seqs(extents):
             items = _with_pins(await _items_at(extents, rows), pins)
             for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
@@ -185,25 +205,44 @@ class WindowLoader:
                 unit = await self.unit(replica, context, branch, pin)
                 rows.update((row.seq, StoredMessage(row.seq, row.body, row.info)) for row in unit)
                 items = with_unit(items, unit, pin) or items
-            changes = changed_seq, first_change(extents, extents := to_extents(items))
-            changed_seq = min([at for at in changes if at is not None], default=None)
-        extents = await self.counted_extents(context, extents, rows.values())
-        returning = tuple(row for at, row in sorted(rows.items()) if at not in held)
-        return NewHead(seq, extents, returning, prompt_seq, base_version, rewrites, changed_seq)
+            changes.append(first_change(extents, extents := to_extents(items)))
+        own = context.preamble if changed is None else changed
+        tools = tools_in_force(replica, config, own.tools)
+        extents = await self.counted_extents(meta, tools, extents, rows.values())
+        trimmed_for, evicted = window.trimmed_for, list[Range]()
+        if window.is_refill:
+            replay = partial(_replayed, await _items_at(extents, rows), rows, plan)
+            if replayed := await in_thread_if(len(rows) > REPLAYED_HERE_MAX, replay):
+                changes.append(first_change(extents, replayed[0]))
+                (extents, evicted), trimmed_for = replayed, limits
+        kept = seqs_in(held_ranges(extents))
+        return NewHead(
+            seq,
+            extents,
+            tuple(rows[at] for at in kept if at not in held),
+            window.prompt_seq,
+            window.base_version,
+            window.rewrites,
+            min([at for at in changes if at is not None], default=None),
+            trimmed_for,
+            tuple(evicted),
+        )
 
     async def counted_extents(
-        self, context: Context, extents: list[Extent], rows: Iterable[StoredMessage]
+        self, meta: ContextMeta, tools: bytes, extents: list[Extent], rows: Iterable[StoredMessage]
     ) -> list[Extent]:
-        """An earlier window with the counts of the present model. `rows` are its messages."""
-        if not context.meta.history.recounted_seq:
+        """An earlier window with the counts of `recounts`. `rows` are its messages."""
+        if not meta.history.recounted_seq:
             return extents
         items = await _items_at(extents, {row.seq: row for row in rows})
-        recount = partial(recounted_items, items, await self.recounts(context, items))
+        recount = partial(recounted_items, items, await self.recounts(meta, tools, items))
         return to_extents(await in_thread_if(len(items) > LONG_ITEMS, recount))
 
-    async def recounts(self, context: Context, items: Iterable[Item]) -> tuple[Recount, ...]:
-        """New counts for those of the items that another model may have counted."""
-        meta = context.meta
+    async def recounts(
+        self, meta: ContextMeta, tools: bytes, items: Iterable[Item]
+    ) -> tuple[Recount, ...]:
+        """New counts for those of the items that another model may have counted. They are for the
+        model of `meta`, and for the `tools_in_force`."""
         old = [
             item
             for item in items
@@ -211,11 +250,15 @@ class WindowLoader:
         ]
         if not meta.history.recounted_seq or not old:
             return ()
-        return await self._recount(context, old)
+        return await self._recount(old, meta.config.tokenizer, meta.config.model, tools)
 
-    async def _counted(self, context: Context, rows: list[StoredMessage]) -> list[StoredMessage]:
-        old = [restored_item(row) for row in rows if row.seq <= context.meta.history.recounted_seq]
-        recounts = {each.seq: each for each in await self.recounts(context, old)}
+    async def _counted(
+        self, replica: Replica, context: Context, rows: list[StoredMessage]
+    ) -> list[StoredMessage]:
+        meta = context.meta
+        old = [restored_item(row) for row in rows if row.seq <= meta.history.recounted_seq]
+        tools = tools_in_force(replica, meta.config, context.preamble.tools)
+        recounts = {each.seq: each for each in await self.recounts(meta, tools, old)}
         return [replace(row, recount=recounts.get(row.seq)) for row in rows] if recounts else rows
 
 
@@ -236,6 +279,19 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
         return restore_items(extents, messages)
 
     return await in_thread_if(len(rows) > LONG_ITEMS, restore)
+
+
+def _replayed(
+    items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
+) -> tuple[list[Extent], list[Range]] | None:
+    """The window that these items form if a compaction follows each of their appends, and the
+    messages that leave it. None if it has them all as they are."""
+    versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
+    batched = {seq for (seq, version), (_, after) in pairwise(versions) if version == after}
+    kept = Fitting(Window(items), plan, batched=batched).window.items
+    if kept == items:
+        return None
+    return to_extents(kept), without(told_ranges(items), told_ranges(kept))
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:

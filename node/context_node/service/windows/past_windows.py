@@ -6,7 +6,7 @@ archive are gone too, and in a fork those of other branches. The error names the
 instead.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -14,8 +14,10 @@ from typing import NamedTuple
 from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
 from context_node.contexts.api.errors import VersionConflict, VersionGone
 from context_node.contexts.compaction.explanations import first_change
+from context_node.contexts.compaction.limits import Limits
+from context_node.contexts.compaction.plan import Plan, share
 from context_node.contexts.shard.branches import Branch, seqs_in
-from context_node.contexts.shard.commands import StoredMessage
+from context_node.contexts.shard.commands import Rules, StoredMessage
 from context_node.contexts.shard.context import Context, ContextMeta
 from context_node.contexts.shard.hiding import may_reveal, spans, without_derived
 from context_node.contexts.shard.past_windows import (
@@ -42,7 +44,6 @@ from context_node.contexts.window.items import (
     info_decoder,
     live_item,
     recent_info,
-    stored_tokens,
 )
 from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.tombstones import (
@@ -56,6 +57,14 @@ from context_node.contexts.window.window import Window
 from context_node.messages.rewrites import Rewrite
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
+from context_node.service.windows.refills import (
+    NewestMessages,
+    Rewritten,
+    Wanted,
+    replacements_in,
+    replacements_since,
+    without_replaced_entries,
+)
 
 MESSAGES_PER_READ = 16
 PROMPT_MESSAGES_PER_READ = 4
@@ -76,7 +85,10 @@ class WindowAtMessage(NamedTuple):
     """Those at the extents."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """Both as in `NewHead`."""
+    trimmed_for: Limits | None = None
+    """All three as in `NewHead`."""
+    is_refill: bool = False
+    """Whether its messages must still be compacted as they came, for the wanted settings."""
 
 
 class _Changes(NamedTuple):
@@ -161,45 +173,70 @@ class PastWindows:
         seq: int,
         known: Mapping[int, StoredMessage] | None = None,
         present: Sequence[Extent] = (),
+        wanted: Wanted | None = None,
     ) -> WindowAtMessage:
         """The window of the last time when message `seq` was the head, without what `meta` hides.
         It gets the newer summaries of the `present` window that are about its branch. `known` are
-        messages that need not be read.
+        messages that need not be read. If it was compacted for other settings than the `wanted`
+        ones, an earlier window and the later messages take its place (`refills`).
 
         If the window is not known, because the context was restored since, it is the newest
         messages of the branch that the budget takes, and the system messages at its beginning."""
         if not seq:
             return WindowAtMessage(0, 0, [], ())
         branch, prompt_seq = meta.tree.branch(seq), await self.prompt_seq(seq)
-        base_version, rewrite, changed = await self._last_rewrite_on(meta, branch)
         hidden, visible = meta.hidden(prompt_seq), meta.visible(seq, prompt_seq)
+        cleared_seq = meta.history.hiding.cleared_seq if meta.history.hiding else 0
+        said = Branch(branch.between(max(prompt_seq, cleared_seq) + 1, seq))
+        count_max = wanted.plan.items_max if wanted else Rules().window_items_max
+        newest = NewestMessages(self._read_stored, said, seq, visible, count_max)
+        (base_version, rewrite), passed, changed = await self._base(meta, branch, newest, wanted)
+        is_refill = wanted is not None and (wanted.is_change or not _serves(rewrite, wanted))
+        is_refill |= bool(passed)
         old = [] if rewrite.last_seq < 0 else self._extents(rewrite)
         extents, lost = without_derived(old, hidden, meta.history.provider_summaries)
         await next_slice()
         later = branch.between(max(0, rewrite.head_seq) + 1, seq)
         returning = merged([*rewrite.uncovered, *lost])
-        if changed or returning:  # These may be any number of messages.
-            too_old = [(prompt_seq + 1, await self._budget_start(visible, prompt_seq) - 1)]
-            wanted = without(returning, merged([*too_old, *held_ranges(extents)]))
-            returning = [each for bounds in wanted for each in visible.between(*bounds)]
-            later = without(later, merged(too_old)) if changed else later
         newer = _newer_summaries(present, extents, base_version, branch.shared_seq(meta.branch))
+        replacements, tokens = replacements_in(newer, present), meta.config.token_budget
+        if wanted is not None and is_refill:
+            stays, tokens = await _staying(meta, wanted.plan, newest), wanted.reach_tokens
+            replacements = replacements_since(extents, reversed(passed), stays, replacements)
+            extents = without_replaced_entries(extents, replacements, meta.window.by_hand)
+            if not _serves(rewrite, wanted):  # There is no better window to begin with.
+                extents = [at for at in extents if type(at) is not Summary or stays(at)]
+                told = [(at.first, at.last) for at in extents if type(at) is Summary]
+                gone = without([(1, rewrite.head_seq)], merged([*told, *meta.window.by_hand]))
+                returning = merged([*returning, *gone])
+        too_old: list[Range] = []
+        if changed or returning:  # These may be any number of messages.
+            too_old = merged([(prompt_seq + 1, await newest.start(tokens) - 1)])
+            lacking = without(returning, merged([*too_old, *held_ranges(extents)]))
+            returning = [each for bounds in lacking for each in visible.between(*bounds)]
+            later = without(later, too_old) if changed else later
         shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
-        summaries = [
+        replacements = [
             each
-            for each in newer
-            if not may_reveal(each, hidden) and not shown.between(each.first, each.last)
+            for each in replacements
+            if not may_reveal(summary := each.summaries[0], hidden)
+            and not shown.between(summary.first, summary.last)
         ]
-        covered = without(merged((at.first, at.last) for at in summaries), held_ranges(present))
+        summaries = [summary for each in replacements for summary in each.summaries]
+        covered = merged(bounds for each in replacements for bounds in each.covered)
         await next_slice()
-        rows = dict(known or {})
+        rows = {row.seq: row for row in newest.rows} | dict(known or {})
         revised = [at for at in rewrite.open_seqs if await self._version_of(at) > base_version]
-        wanted = merged([*held_ranges(extents), *later, *returning, *[(at, at) for at in revised]])
-        missing = without(wanted, merged((at, at) for at in rows))
+        needed = merged([*held_ranges(extents), *later, *returning, *[(at, at) for at in revised]])
+        if is_refill:  # The `known` messages do not say with which append they came.
+            rows = {row.seq: row for row in newest.rows}
+        missing = without(needed, merged((at, at) for at in rows))
         rows.update((row.seq, row) for row in await self._read(missing))
-        rows = {at: rows[at] for at in seqs_in(wanted)}
-        gone = without(wanted, visible.ranges)
+        rows = {at: rows[at] for at in seqs_in(needed)}
+        gone = without(needed, visible.ranges)
         changes = _Changes(revised, returning, Branch(gone), summaries, Branch(covered))
+        is_cut = bool(changed) and any(visible.between(*each) for each in too_old)
+        changed += [each.record.head_seq + 1 for each in passed]
         changed += [at + 1 for at in revised if at < rewrite.head_seq]
         changed += [first for first, _ in (*gone, *returning, *covered)]
         if (first := first_change(old, extents)) is not None:
@@ -214,9 +251,19 @@ class PastWindows:
         join = partial(_with_later, extents, later, rows, changes)
         extents = await in_thread_if(len(rows) > MESSAGES_AT_ONCE, join)
         messages = tuple(rows[at] for at in seqs_in(held_ranges(extents)))
+        trimmed_for = rewrite.limits if rewrite.is_trimmed else None
+        if wanted is not None and (is_cut or not _serves(rewrite, wanted) or rewrite.uncovered):
+            trimmed_for = wanted.limits
         changed_seq = min(changed, default=None)
         return WindowAtMessage(
-            base_version, prompt_seq, extents, messages, rewrite.rewrites, changed_seq
+            base_version,
+            prompt_seq,
+            extents,
+            messages,
+            rewrite.rewrites,
+            changed_seq,
+            trimmed_for,
+            is_refill,
         )
 
     async def version_at_message(self, seq: int) -> int:
@@ -275,56 +322,83 @@ class PastWindows:
         ]
         return whole_extents(rewrite, others)
 
-    async def _last_rewrite_on(
-        self, meta: ContextMeta, branch: Branch
-    ) -> tuple[int, RewriteRecord, list[int]]:
-        """The last rewrite from which the window of a branch can be made, with its version. Also
-        the first message behind each later rewrite on the branch that cannot be used."""
-        seq, skipped = branch.head, list[int]()
+    async def _base(
+        self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
+    ) -> tuple[Rewritten, list[Rewritten], list[int]]:
+        """The rewrite from which the window of a branch is made, and the later ones that were for
+        other settings, the newest first. Also the first message behind each later rewrite that
+        lacks messages which are visible again; 0 if the beginning is unknown."""
+        undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
+        passed, skipped = list[Rewritten](), list[int]()
+        async for found in self._rewrites_on(meta, branch):
+            version, record = found
+            if record.last_seq < 0:
+                skipped += [] if passed else [0]
+                passed = passed or [found]
+                break
+            if version in undone:
+                skipped.append(record.head_seq + 1)
+                continue
+            if wanted is None or wanted.limits.match(record.limits):
+                return found, passed, skipped
+            if not (record.is_trimmed or passed or wanted.is_change):
+                return found, passed, skipped
+            passed.append(found)
+            if record.why.command == "rebuild":  # It has undone the summaries of all before it.
+                break
+            if await newest.start(wanted.reach_tokens, record.head_seq) > record.head_seq:
+                break
+        else:
+            passed.append(Rewritten(0, RewriteRecord(0, [])))
+        whole = (at for at, each in enumerate(passed) if not each.record.is_trimmed)
+        position = next(whole, len(passed) - 1)
+        return passed[position], passed[:position], skipped
+
+    async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
+        """The rewrites of a branch up to the last time when it was active, the newest first. One at
+        version 0 may say that the windows before a restore are unknown."""
+        seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
         version = meta.version if seq == meta.head_seq else dict(meta.tree.left).get(seq, 0)
         if not self._is_stored(newest):
             await self._replica.stored()
         version = max(version, await self._version_of(newest))
-        undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         for number in count(1):
-            found = self._last_rewrite(version)
-            if found is None:
-                break
-            rewrite = read_rewrite(found.record)
-            head = rewrite.head_seq
-            if not found.version:  # It says that the windows before a restore are unknown.
-                return 0, rewrite, [0] if rewrite.last_seq < 0 else skipped
-            if not head or head in branch:
-                if found.version not in undone:
-                    return found.version, rewrite, skipped
-                skipped.append(head + 1)
-            version = found.version - 1
+            if version < 0 or (found := self._last_rewrite(version)) is None:
+                return
+            record, version = read_rewrite(found.record), found.version - 1
+            if not found.version or not record.head_seq or record.head_seq in branch:
+                yield Rewritten(found.version, record)
             if number % REWRITES_PER_SLICE == 0:
                 await next_slice()
-        return 0, RewriteRecord(0, []), skipped
 
-    async def _budget_start(self, branch: Branch, prompt_seq: int) -> int:
-        """The first of as many newest messages as the budget takes, behind the system messages at
-        the beginning."""
-        await self._replica.stored()
-        rest = Branch(branch.between(prompt_seq + 1, branch.head))
-        first, tokens = branch.head + 1, 0
-        while tokens <= self._context.meta.config.token_budget and (
-            ranges := rest.before(first, MESSAGES_PER_READ)
-        ):
-            rows = await self._read(ranges)
-            tokens += sum(stored_tokens(row.info) for row in rows)
-            first = ranges[0][0]
-            await next_slice()
-        return first
+    async def _read_stored(self, ranges: list[Range]) -> list[StoredMessage]:
+        if not self._is_stored(ranges[-1][1]):
+            await self._replica.stored()
+        return await self._read(ranges)
 
     def _is_stored(self, seq: int) -> bool:
         """Whether the database has everything that windows up to message `seq` need. A flush
         takes longer than to read them."""
         context, pending = self._context, self._replica.machine.changes.rewrites
         return seq < context.tail_from and all(row[0] != context.ordinal for row in pending)
+
+
+def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
+    """Whether a window has all that it would have under the wanted settings."""
+    return not record.is_trimmed or wanted.limits.match(record.limits)
+
+
+async def _staying(
+    meta: ContextMeta, plan: Plan, newest: NewestMessages
+) -> Callable[[Summary], bool]:
+    """Tells the summaries that a refill keeps: those by hand, and those of a compactor that it
+    would have to make again, because their messages do not fit."""
+    start = 0
+    if plan.strategy.compactor is not None:
+        start = await newest.start(share(plan.budget, plan.trigger_ratio)) + 1
+    return lambda it: it.last < start or not without([(it.first, it.last)], meta.window.by_hand)
 
 
 def _newer_summaries(
@@ -389,7 +463,7 @@ def _with_later(
             item
             for item in items
             if not (
-                any(new.first <= item.seq <= new.last for new in summaries)
+                any(new.first <= item.to_seq and item.seq <= new.last for new in summaries)
                 if item.kind == SUMMARY
                 else item.seq in covered
             )

@@ -116,6 +116,7 @@ class WindowView(msgspec.Struct):
     has_segments: bool = True
     model: str | None = None
     """The real name of the read's model, if it names one."""
+    needs_refill: bool = False
 
     def copy(self) -> "WindowView":
         """The view as it is now."""
@@ -132,7 +133,7 @@ class WindowView(msgspec.Struct):
             last_seq=self.last_seq,
             head_seq=self.head_seq,
             tokenizer=self.meta.config.tokenizer,
-            about_model=window_members(self.meta, self.plan, self.model),
+            about_model=window_members(self.meta, self.plan, self.model, self.needs_refill),
             extra_tokens=extra_tokens(self.meta),
             preamble=self.preamble,
             has_segments=self.has_segments,
@@ -521,6 +522,7 @@ def present_view(replica: Replica, context: Context, items_max: int) -> WindowVi
         head_seq=meta.head_seq,
         epoch=context.epoch,
         sealed_count=context.sealed_count,
+        needs_refill=machine.needs_refill(context),
     )
 
 
@@ -548,7 +550,7 @@ async def _past_view(
     view = present_view(replica, context, items_max)
     view.meta = meta = view.meta.copy()
     view.window, view.last_seq, view.head_seq = await past.at_version(version)
-    view.stored, view.version = view.window, version
+    view.stored, view.version, view.needs_refill = view.window, version, False
     view.epoch, view.sealed_count = object(), view.window.count
     if meta.window.preamble.version is None or version < meta.window.preamble.version:
         view.preamble, meta.window.preamble = NO_PREAMBLE, PreambleInfo()

@@ -1,0 +1,325 @@
+"""Puts settings in force: those of a PUT, which stay, and those that a call carries.
+
+    async with settings.turn(context_id):
+        if_version = await settings.apply(replica, context_id, call, if_version=if_version)
+        ...    # append, and read the window
+
+A context has one window. When its settings change, the same command gives it the window for the new
+ones (W12). The calls that change settings or rely on them take turns on the leader, so each gets
+the window for its own.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import cast
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
+
+from context_node.admission.scheduler import in_thread_if, reserve_memory
+from context_node.contexts.api.errors import (
+    ArchiveUnavailable,
+    PolicyDeleted,
+    SettingsNeeded,
+    Unprocessable,
+    accepted,
+)
+from context_node.contexts.api.requests import CallSettings, PutContext, ReadWindow
+from context_node.contexts.api.results import Put
+from context_node.contexts.apply.checks import model_basis, version_basis
+from context_node.contexts.apply.recounts import recounted_items
+from context_node.contexts.compaction.limits import limits_of
+from context_node.contexts.compaction.plan import Plan, is_due
+from context_node.contexts.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
+from context_node.contexts.shard.context import (
+    ACTIVE,
+    LONG_ITEMS,
+    Config,
+    Context,
+    messages_budget,
+    reconfigure,
+)
+from context_node.contexts.shard.policies import changed_configs, changed_metadata, first_config
+from context_node.contexts.window.items import MARKER
+from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, changed_preamble
+from context_node.contexts.window.window import Window
+from context_node.formats.acceptance import model_named
+from context_node.messages.parts import encode_json
+from context_node.replication.replica import Replica
+from context_node.service.lookups import require_context, window_bytes
+from context_node.service.policies import check_numbers, policy_spec
+from context_node.service.preparation import (
+    MessagePreparer,
+    count_policy,
+    defaults_for,
+    defers,
+    preamble_change,
+    tools_in_force,
+)
+from context_node.service.routing import Proposer
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.withdrawals import Withdrawals
+from context_node.tokens import find_rates
+
+NO_CHANGE = PutContext()
+
+
+@dataclass(kw_only=True, eq=False)
+class ContextSettings:
+    """Changes the settings of the contexts that this node leads. Methods raise an `ApiError`."""
+
+    proposer: Proposer
+    withdrawals: Withdrawals
+    loader: WindowLoader
+    preparer: MessagePreparer
+    defaults: Defaults
+    rules: Rules
+    now_ms: Callable[[], int]
+    _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+
+    def turn(self, context_id: str) -> asyncio.Lock:
+        """Hold this from `apply` until the window is read."""
+        return self._turns.setdefault(context_id, asyncio.Lock())
+
+    def command(self, context_id: str, request: PutContext) -> PutConfig:
+        """The command for these settings, without token counts and without a window."""
+        check_numbers(
+            request.token_budget, request.trigger_ratio, request.target_ratio, request.tokenizer
+        )
+        defaults = request.default_metadata
+        return PutConfig(
+            context_id=context_id,
+            at_ms=self.now_ms(),
+            rules=self.rules,
+            defaults=defaults_for(request.model, self.defaults, request.model_family),
+            token_budget=request.token_budget,
+            trigger_ratio=request.trigger_ratio,
+            target_ratio=request.target_ratio,
+            policy=policy_spec(request.policy),
+            tokenizer=request.tokenizer,
+            metadata=None if request.metadata is None else encode_json(request.metadata),
+            key=key_use(request.key, encode_json(replace(request, key=None)))
+            if request.key
+            else None,
+            sets_model=request.model is not None,
+            default_metadata=encode_json(defaults) if defaults else None,
+            retention=request.retention,
+        )
+
+    async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
+        """Create a context or change its own settings. Returns whether it is a new one. A request
+        that changes nothing writes nothing."""
+
+        async def attempt() -> bool:
+            command = self.command(context_id, request)
+            await replica.read_barrier()
+            if request.key is None and _changes_nothing(replica, command, request):
+                context = require_context(replica, context_id)
+                if context.meta.status == ACTIVE and not replica.machine.needs_refill(context):
+                    return False
+            try:
+                command = await self._prepared(replica, command, request)
+            except (PolicyDeleted, Unprocessable):
+                if request.key is None:
+                    raise  # With a key it may be a retry, which gets its first result.
+            return cast(Put, accepted(await replica.propose(command))).created
+
+        async with self.turn(context_id), self.withdrawals.awaited(replica, [context_id]):
+            return await self.proposer.repeat(context_id, attempt)
+
+    def are_in_force(
+        self,
+        replica: Replica,
+        context_id: str,
+        call: CallSettings | None,
+        read: ReadWindow | None = None,
+    ) -> bool:
+        """Whether a context exists, and has the settings of a call. None stands for any."""
+        if (context := replica.context(context_id)) is None:
+            return False
+        if call is None or (call.hash and call.hash == context.meta.settings_hash):
+            return True
+        if call.given is None:
+            return False
+        request = _for_model(context, call.given, read)
+        return _changes_nothing(replica, self._override(context_id, request, ""), request)
+
+    async def apply(
+        self,
+        replica: Replica,
+        context_id: str,
+        call: CallSettings | None,
+        read: ReadWindow | None = None,
+        *,
+        if_version: int | None = None,
+        may_create: bool = False,
+    ) -> int | None:
+        """Put the settings of a call in force, and refill the window if it has room for messages
+        that it has lost. Returns what `if_version` has become by that. Raises `SettingsNeeded` if
+        the call has only a hash, and the context has another one."""
+        context = replica.context(context_id)
+        if context is not None and not replica.machine.needs_refill(context):
+            has_hash = call is None or call.hash in ("", context.meta.settings_hash)
+            if has_hash and self.are_in_force(replica, context_id, call, read):
+                return if_version
+
+        async def attempt() -> int | None:
+            await replica.read_barrier()
+            context = replica.context(context_id)
+            request, command = NO_CHANGE, self.command(context_id, NO_CHANGE)
+            if context is None and (call is None or call.given == NO_CHANGE or not may_create):
+                return if_version  # The call itself creates it, or reports that it is missing.
+            if call is not None and call.given is not None:
+                request = _for_model(context, call.given, read)
+                command = self._override(context_id, request, call.hash)
+            elif not self.are_in_force(replica, context_id, call):
+                raise settings_needed()
+            basis = context and version_basis(context)
+            version = 0 if context is None else context.meta.version
+            command = replace(command, may_create=context is None)
+            command = await self._prepared(replica, command, request)
+            if basis is not None and if_version == version:
+                command = replace(command, basis=basis)
+            if command.head is None and _changes_nothing(replica, command, request):
+                return if_version
+            result = cast(Put, accepted(await replica.propose(command)))
+            return result.version if if_version == version else if_version
+
+        async with self.withdrawals.awaited(replica, [context_id]):
+            return await self.proposer.repeat(context_id, attempt)
+
+    def _override(self, context_id: str, request: PutContext, name: str) -> PutConfig:
+        return replace(self.command(context_id, request), is_override=True, settings_hash=name)
+
+    async def _prepared(
+        self, replica: Replica, command: PutConfig, request: PutContext
+    ) -> PutConfig:
+        """The command with the token counts and the window that its settings need."""
+        state, context = replica.machine, replica.context(command.context_id)
+        if context is None:
+            # If another request creates the context first, it has another basis than this one.
+            old, basis, config = NO_PREAMBLE, Basis("", ""), first_config(command, state.policies)
+        else:
+            old, basis = context.preamble, model_basis(context.meta.config)
+            config, _ = changed_configs(context.meta, command, state.policies)
+        is_override = command.is_override and context is not None
+        new = old.with_settings(request.instructions, request.tools, is_override=is_override)
+        await count_policy(replica, config.policy.ref, config.tokenizer, command.at_ms)
+        recount = request.recount or config.tokenizer != basis.tokenizer
+        preamble = await preamble_change(old, new, config.tokenizer, recount=recount)
+        command = replace(command, preamble=preamble, basis=basis)
+        if context is None:
+            return command
+        own = changed_preamble(old, basis.tokenizer, preamble, config.tokenizer)
+        context = require_context(replica, context.id)
+        return await self._with_window(replica, context, command, config, own, request.recount)
+
+    async def _with_window(
+        self,
+        replica: Replica,
+        context: Context,
+        command: PutConfig,
+        config: Config,
+        own: Preamble,
+        replaces_counts: bool,
+    ) -> PutConfig:
+        """The command with another window if the present one does not serve the new `config` and
+        preamble, or else with new counts if they differ. `replaces_counts`: also those that clients
+        have given. While the archive cannot be read, the present window stays."""
+        state, meta = replica.machine, replica.machine.live_meta(context).copy()
+        old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
+        tools = tools_in_force(replica, config, own.tools)
+        is_recounted = replaces_counts or _counts_differ(meta.config, config)
+        is_recounted |= tools != old_tools and (defers(tools) or defers(old_tools))
+        reconfigure(meta, config, state.preamble(config, own), is_recounted)
+        plan = state.build_plan(config, messages_budget(meta), self.rules.window_items_max)
+        limits = limits_of(plan, context.window, config.model, config.tokenizer)
+        is_served = limits.match(meta.window.trimmed_for or state.limits(context))
+        may_refill = not (is_served or replaces_counts) and meta.status == ACTIVE
+        if not (may_refill or is_recounted):
+            return command
+        unchanged, command = command, replace(command, basis=version_basis(context))
+        await reserve_memory(window_bytes(context, config.token_budget))
+        await replica.load_window(context.id)
+        context = require_context(replica, context.id)
+        window, recounts = context.window.copy(), None
+        items = [item for item in window.items if item.kind != MARKER]
+        counting = items, config.tokenizer, config.model, tools, not replaces_counts
+        needs_refill = may_refill and (meta.window.trimmed_for or await _exceeds(window, plan))
+        if is_recounted and not needs_refill:
+            recounts = await self.preparer.recount(*counting)
+            needs_refill = may_refill and await _exceeds(window, plan, recounts)
+        if needs_refill:
+            with suppress(ArchiveUnavailable):
+                head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
+                return replace(command, head=head, recounts=() if is_recounted else None)
+        if not is_recounted:
+            return unchanged
+        return replace(command, recounts=recounts or await self.preparer.recount(*counting))
+
+
+def settings_needed() -> SettingsNeeded:
+    """The error for a call with a hash that the context does not have."""
+    return SettingsNeeded(
+        "The context has other settings than settings_hash names; send the request again with"
+        " settings."
+    )
+
+
+def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
+    """The settings of a call, with the budget that its models need. A read for a larger model gets
+    that model's budget, unless one is set. And a budget that the context has for its own model is
+    no reason to overflow a smaller one."""
+    own = context and (context.meta.overridden or context.meta.config)
+    if request.token_budget is not None:
+        return request
+    if read is not None and read.model and not (own and own.has_own_budget):
+        named = request.model_family or request.model
+        budget = model_named(named).budget_tokens if named else own.token_budget if own else 0
+        if model_named(read.model_family or read.model).budget_tokens > budget:
+            return replace(request, model=read.model, model_family=read.model_family)
+    if (
+        own
+        and own.has_own_budget
+        and own.model
+        and request.model not in (None, own.model, own.alias)
+    ):
+        budget = model_named(request.model_family or request.model or "").budget_tokens
+        if 0 < budget < own.token_budget:
+            return replace(request, token_budget=budget)
+    return request
+
+
+async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | None = None) -> bool:
+    """Whether a compaction is due, with these new counts. The window is a copy, and gets them."""
+
+    def check() -> bool:
+        if recounts:
+            window.replace_items(recounted_items(window.items, recounts))
+        return is_due(window, plan)
+
+    return await in_thread_if(window.count > LONG_ITEMS, check)
+
+
+def _counts_differ(old: Config, new: Config) -> bool:
+    """Whether the same message costs something else under the two configurations."""
+    old_rates, new_rates = (find_rates(each.tokenizer, each.model) for each in (old, new))
+    return old.tokenizer != new.tokenizer or old_rates != new_rates
+
+
+def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) -> bool:
+    """Whether the context has these settings already."""
+    context = replica.context(command.context_id)
+    if context is None or request.recount:
+        return False
+    meta, old = context.meta, context.preamble
+    new = old.with_settings(request.instructions, request.tools, is_override=command.is_override)
+    return (
+        command.settings_hash in ("", meta.settings_hash)
+        and replace(new, sizes=old.sizes) == old
+        and changed_metadata(meta.metadata, command) == meta.metadata
+        and changed_configs(meta, command, replica.machine.policies)
+        == (meta.config, meta.overridden)
+    )
