@@ -138,7 +138,7 @@ test("a context that an update creates again gets its settings again", async () 
 
   await chat.update({ metadata: { title: "Again" } });
 
-  assert.equal((await chat.info()).token_budget, 3_000);
+  assert.equal((await chat.window("openai")).token_budget, 3_000);
 });
 
 test("the model decides the budget, and corrects the counts", async () => {
@@ -305,14 +305,15 @@ test("a rejected key says where it comes from", () => {
 
 test("windows of a surprising size cause warnings", async (context) => {
   const warn = context.mock.method(console, "warn", () => {});
-  await newChat({ model: "gtp-5" }).append(QUESTION);
-  await newChat({ model: "gtp-5" }).append(QUESTION);
-  await newChat({ model: "gpt-5" }).append(QUESTION);
+  await newChat({ model: "gtp-5" }).step("openai", QUESTION);
+  await newChat({ model: "gtp-5" }).step("openai", QUESTION);
+  await newChat({ model: "gpt-5" }).step("openai", QUESTION);
   const tight = newChat({ budget: 20 });
   await tight.append({ role: "user", content: "word ".repeat(50) });
   assert((await tight.window("openai")).over_budget);
-  const [unknown, large, ...others] = warn.mock.calls.map((call) => call.arguments[0]);
+  const [unknown, template, large, ...others] = warn.mock.calls.map((call) => call.arguments[0]);
   assert.match(unknown, /'gtp-5'.* give the context a budget/);
+  assert.match(template, /self-hosted server's own limit/);
   assert.match(large, /has 55 tokens, but a budget of 20 \(newest_unit\)/);
   assert.deepEqual(others, []);
 });

@@ -59,6 +59,7 @@ test("the responses of providers keep their usage", async () => {
   const content = { role: "model", parts: [{ text: "Yes." }] };
   const message = { role: "assistant", content: [{ text: "Yes." }] };
   await chat.append([
+    QUESTION,
     { model: "a", choices: [{ message: ANSWER }], usage: { prompt_tokens: 1 } },
     { model: "b", object: "response", output: [ANSWER], usage: { input_tokens: 2 } },
     { modelVersion: "c", candidates: [{ content }], usageMetadata: { promptTokenCount: 3 } },

@@ -95,7 +95,7 @@ test("a step without its window reads it, or says that it has appended", async (
   const store = new Store({
     retryMs: 0,
     async fetch(url, init) {
-      if (init?.method === "GET")
+      if (new URL(`${url}`).pathname.endsWith("/context"))
         return refusesReads ? new Response("", { status: 503 }) : fetch(url, init);
       const { window, ...appended } = /** @type {any} */ (await (await fetch(url, init)).json());
       return Response.json(appended, { status: 201 });
