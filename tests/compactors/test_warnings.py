@@ -101,3 +101,20 @@ async def test_the_windows_of_a_paused_policy_have_the_warning_without_a_call(
         assert len(model.asked) == runner.FAILURES_MAX
         await node.policy("manual", {})
         assert "warnings" not in await node.window("later")
+
+
+async def test_a_window_warns_if_its_summary_waits_for_the_next_hour(tmp_path: Path) -> None:
+    async with (
+        endpoint(json_responder(chat("They talked."))) as model,
+        compacting_node(tmp_path) as node,
+    ):
+        await node.policy("summarize", {"endpoint": model.url, "model": "m", "runs_per_hour": 1})
+        await node.context("c")
+        await node.talk("c", 16)
+        await node.summarised("c")
+        assert "warnings" not in await node.window("c")
+
+        await node.talk("c", 60)
+
+        (warning,) = (await node.window("c"))["warnings"]
+        assert warning.startswith("The policy 'p' has used its 1 runs_per_hour, so old messages")

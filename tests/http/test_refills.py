@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from context_node.http.schema.responses import exported_fields
 from context_node.security.api_keys import KeyRing, create_key
 from context_node.security.key_format import Scope
 from context_node.service.windows import refills
@@ -263,6 +264,88 @@ async def test_w12_parallel_steps_each_get_the_window_for_their_settings(tmp_pat
             assert {name: step["window"][name] for name in settings} == settings
             is_whole = len(step["window"]["messages"]) == step["window"]["last_seq"]
             assert is_whole == (settings is workers[0])
+
+
+async def test_w12_slightly_less_room_for_one_call_does_not_trim_the_window_for_good(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(20), LARGE)
+        usual = LARGE | {"token_budget": (await window(one, LARGE))["used_tokens"] + 20}
+        before = await window(one, usual)
+
+        trimmed = await window(one, usual | {"instructions": "Write a title. " * 20})
+
+        assert len(trimmed["messages"]) < len(before["messages"])
+        assert (await window(one, usual))["messages"] == before["messages"]
+
+
+async def test_w12_a_rebuild_for_a_small_model_leaves_no_cut_for_a_large_one(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(3), LARGE)
+        question, call, result, _ = turn(3)
+        long = [question, call, result | {"content": "On its way. " * 300}]
+        await one.ask("POST", "/contexts/c/messages", {"messages": long})
+        before = await window(one, LARGE)
+        assert (await window(one, SMALL))["messages"][-1] != before["messages"][-1]
+
+        await one.ask("POST", "/contexts/c/compact", {"rebuild": True})
+
+        assert (await window(one, LARGE))["messages"] == before["messages"]
+
+
+@pytest.mark.parametrize("other", [SMALL, {"instructions": "Write a title. " * 100}])
+async def test_w12_a_model_keeps_what_its_bills_have_taught(tmp_path: Path, other: Any) -> None:
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(3), LARGE)
+        counted = (await window(one, LARGE))["used_tokens"]
+        for _ in range(3):
+            await window(one, LARGE)
+            await one.ask("POST", "/contexts/c/usage", {"usage": {"input_tokens": counted + 400}})
+            await window(one, other)
+
+        assert (await window(one, LARGE))["used_tokens"] == counted + 400
+
+
+async def test_w12_a_hash_does_not_stand_for_the_model_of_a_read(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(2), {"model": "gpt-4"})
+
+        async def budget(query: str) -> Any:
+            path = f"/v1/contexts/c/context?format=openai{query}"
+            response = await one.api.call("POST", path, {"settings_hash": "h"})
+            if response.status == 409:
+                body = {"settings_hash": "h", "settings": {"model": "gpt-4"}}
+                return (await one.api.call("POST", path, body)).json["token_budget"], "sent"
+            return response.json["token_budget"]
+
+        larger = "&model=gpt-5.2"
+        assert [await budget(query) for query in ("", "", larger, larger, "")] == [
+            *((6_144, "sent"), 6_144),
+            *((204_000, "sent"), 204_000),
+            (6_144, "sent"),
+        ]
+
+
+async def test_w12_a_put_and_an_export_are_about_the_contexts_own_settings(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(2), {"model": "gpt-5.2", "instructions": "Help."})
+        exported = exported_fields(await one.ask("GET", "/contexts/c"))
+        assert "token_budget" not in exported  # An import would make it a limit for all models.
+        await window(one, SMALL | {"instructions": "Write a title."})
+
+        assert exported_fields(await one.ask("GET", "/contexts/c")) == exported
+        assert (await one.ask("PUT", "/contexts/c", {"metadata": {}}))["model"] == "gpt-4"
+        put = await one.ask("PUT", "/contexts/c", {"instructions": "Help. " * 1_000})
+        assert (put["model"], put["token_budget"]) == ("gpt-5.2", 204_000)
+
+
+async def test_w12_a_budget_without_a_model_does_not_overflow_a_small_one(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await one.ask("PUT", "/contexts/c", {"token_budget": 100_000})
+        assert (await window(one, {"model": "gpt-4"}))["token_budget"] == 6_144
 
 
 async def test_s5_settings_revive_no_context_and_need_the_scope_write(tmp_path: Path) -> None:

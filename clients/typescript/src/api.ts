@@ -343,7 +343,8 @@ export interface components {
          *         `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
          *         creation of one context return its own `instructions` and `tools`. Without the scope `read`
          *         these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
-         *         first user message with text. `last_message_at` is null without messages.
+         *         first user message with text. `last_message_at` is null without messages. The other settings
+         *         are those of the last call, for which the window is made.
          */
         ContextResponse: {
             id: string;
@@ -389,6 +390,8 @@ export interface components {
             last_message_at: string | null;
             preview: string | null;
             forked_from: components["schemas"]["ForkedFrom"] | null;
+            /** @description What applies where a call gives no setting. A budget or a tokenizer that follows the model is absent. */
+            own_settings: Record<string, unknown>;
             model?: string;
             model_family?: string;
             model_known?: boolean;

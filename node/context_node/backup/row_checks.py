@@ -247,7 +247,8 @@ def _meta_problem(meta: ContextMeta) -> str:
         ),
     ):
         return "a counter is out of range"
-    if any(abs(extra) > NUMBER_MAX for extra in meta.window.extras):
+    reports = [meta.window.extras, *dict(meta.window.earlier_extras).values()]
+    if any(abs(extra) > NUMBER_MAX for extras in reports for extra in extras):
         return "a token count is out of range"
     sums = [*meta.history.usage, *[each.usage for each in meta.opened if each.usage]]
     if len(meta.history.usage) > MODELS_MAX + 1 or not _are_numbers(

@@ -20,7 +20,7 @@ from context_node.contexts.api.views import (
     shown_setting,
 )
 from context_node.contexts.apply.checks import check_seq
-from context_node.contexts.compaction.compactors import Run
+from context_node.contexts.compaction.compactors import HOUR_MS, Run
 from context_node.contexts.compaction.plan import Plan, resolve_ratios
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.context import (
@@ -185,7 +185,23 @@ def describe_context(
     """A context as GET returns it; with its own instructions and tools if `has_preamble`."""
     context.meta.window.tokens = context.window.tokens
     own = context.preamble if has_preamble else NO_PREAMBLE
+    own = own.with_settings(None, None, is_override=False)  # without those of the last call
     return context_view(context.id, replica.machine.live_meta(context), replica.machine, own)
+
+
+def _own_settings(config: Config, policies: dict[str, Policy]) -> dict[str, Any]:
+    strategy = strategy_for(config.policy, policies)
+    trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
+    settings = {
+        "model": config.alias or config.model,
+        "model_family": config.alias and config.model,
+        "token_budget": config.has_own_budget and config.token_budget,
+        "tokenizer": config.has_own_tokenizer and config.tokenizer,
+        "trigger_ratio": trigger,
+        "target_ratio": target,
+        "policy": msgspec.to_builtins(_policy_view(config.policy, policies)),
+    }
+    return {name: value for name, value in settings.items() if value}
 
 
 def context_view(
@@ -225,6 +241,7 @@ def context_view(
         compaction=UNSET if meta.window.run is None else _compaction_view(meta.window.run),
         instructions_tokens=meta.window.preamble.sizes.instructions or UNSET,
         tools_tokens=meta.window.preamble.sizes.tools or UNSET,
+        own_settings=_own_settings(meta.overridden or config, state.policies),
         instructions=shown_setting(own.instructions),
         tools=shown_setting(own.tools),
         retention=config.retention or UNSET,
@@ -236,14 +253,20 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """`model_members`, and the warnings while a refill is due or the context's compactor fails."""
+    """`model_members`, and the warnings while a refill is due or the compactor is behind."""
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
         members["warnings"] = [*members.get("warnings", ()), NOT_REFILLED]
-    if plan.strategy.compactor is not None and run is not None and run.error:
+    if (compactor := plan.strategy.compactor) and run and run.error:
         warning = (
             f"The policy {meta.config.policy.ref!r} fails to summarize, so old messages leave the"
             f" window without a summary. {run.error}"
+        )
+        members["warnings"] = [*members.get("warnings", ()), warning]
+    elif compactor and run and run.count >= compactor.runs_per_hour and meta.window.unsummarized:
+        warning = (
+            f"The policy {meta.config.policy.ref!r} has used its {run.count} runs_per_hour, so old"
+            f" messages lack a summary until {timestamp(run.since_ms + HOUR_MS)}. Raise that limit."
         )
         members["warnings"] = [*members.get("warnings", ()), warning]
     return members

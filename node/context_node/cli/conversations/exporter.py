@@ -117,12 +117,10 @@ class Exporter:
     async def _fetch(self, view: dict[str, Any]) -> Exported:
         """Fetch the line of one context into a temporary file, so that a lost connection leaves no
         partial line in the output."""
-        # A list has neither instructions nor tools. Empty ones hide those of a named policy.
-        has_preamble = view.keys() & {"instructions_tokens", "tools_tokens"}
-        if "policy" not in view or has_preamble or "ref" in view["policy"]:
-            view = await self._client.request("GET", context_path(view["id"]))
+        # A list has neither instructions nor tools.
+        view = await self._client.request("GET", context_path(view["id"]))
         fields = exported_fields(view)
-        if "ref" in view["policy"]:
+        if "ref" in fields["policy"]:
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
         path = context_path(view["id"]) + "/export"

@@ -80,7 +80,8 @@ class ContextView(msgspec.Struct, frozen=True):
     `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
     creation of one context return its own `instructions` and `tools`. Without the scope `read`
     these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
-    first user message with text. `last_message_at` is null without messages."""
+    first user message with text. `last_message_at` is null without messages. The other settings
+    are those of the last call, for which the window is made."""
 
     id: str
     status: Literal["active", "tombstoned"]
@@ -106,6 +107,9 @@ class ContextView(msgspec.Struct, frozen=True):
     last_message_at: Timestamp | None
     preview: str | None
     forked_from: ForkedFrom | None
+    own_settings: JsonObject
+    """What applies where a call gives no setting. A budget or a tokenizer that follows the model is
+    absent."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET

@@ -284,6 +284,8 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """See `ContextMeta`."""
     may_create: bool = True
     """Whether a missing context is created, and a deleted one restored."""
+    sets_window: bool = True
+    """Whether it names a setting of the window. Only then does a PUT end an override."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple
+from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
@@ -128,6 +129,9 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     hiding: Hiding | None = None
 
 
+EARLIER_EXTRAS_MAX = 3
+
+
 class WindowMeta(msgspec.Struct, array_like=True):
     """How a context's window is fitted to its budget."""
 
@@ -147,6 +151,8 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """Those of the last compaction; None if the window has lost nothing to one."""
     by_hand: tuple[Range, ...] = ()
     """The messages that a client has replaced, ascending. A refill does not bring them back."""
+    earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
+    """The `extras` of other models and preambles, for when these return; the newest last."""
 
     def note_by_hand(self, covers: Range) -> None:
         """A client has replaced these messages."""
@@ -351,11 +357,23 @@ def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
 def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recounted: bool) -> None:
     """Put a configuration and its preamble in force. `is_recounted`: whether messages have other
     token counts with it."""
+    window, before, extras = meta.window, _counted_with(meta), meta.window.extras
     if is_recounted:
-        meta.window.extras = (0, 0, 0)  # they belong to the old counts
+        window.extras = (0, 0, 0)  # they belong to the old counts
         meta.history.recounted_seq = meta.last_seq
     meta.config = config
     adopt_preamble(meta, preamble)
+    if (now := _counted_with(meta)) != before:
+        earlier = dict(window.earlier_extras)
+        window.extras = earlier.pop(now, window.extras)
+        earlier |= {before: extras} if any(extras) else {}
+        window.earlier_extras = tuple(earlier.items())[-EARLIER_EXTRAS_MAX:]
+
+
+def _counted_with(meta: ContextMeta) -> int:
+    """A checksum of the settings on which the error of the window's count depends."""
+    named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
+    return crc32(named + meta.window.preamble.digest)
 
 
 def messages_budget(meta: ContextMeta) -> int:

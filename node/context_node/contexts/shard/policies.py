@@ -256,6 +256,8 @@ def changed_configs(
     if command.is_override:
         config = _changed_config(own, command, policies)
         own = msgspec.structs.replace(own, retention=config.retention)
+    elif command.sets_window:
+        config = own = _changed_config(own, command, policies)
     else:
         config, own = (_changed_config(each, command, policies) for each in (meta.config, own))
     return config, None if own == config else own

@@ -324,7 +324,7 @@ class ShardState:
         event = None
         if outcome.changed or is_changed or context.meta.window.preamble.version is None:
             context.meta.version += 1
-            self.note_rewrite(context, outcome, "configuration")
+            self.note_rewrite(context, outcome, "configuration", margin=0)
             event = compaction_event(context)
         self.touch(context)
         return event
@@ -356,12 +356,14 @@ class ShardState:
         hidden: Sequence[Range] = (),
         *,
         is_trimmed: bool = False,
+        margin: int | None = None,
     ) -> None:
         """The window changed before its end: drop its cached data and store it for `at_version`.
         `command` is the reason for changes that are not from the compaction; see `Why`.
         `base_version` is as in `RewriteRecord`. `changed_seq` is the first message behind a change
         that the window's old and new extents do not show. It has taken out the `hidden` ones.
-        `is_trimmed`: the command itself has left out messages for lack of room."""
+        `is_trimmed`: the command itself has left out messages for lack of room. A `margin`
+        of 0 lets any larger budget bring them back: they were left out for new settings only."""
         meta, window = context.meta, context.window
         if has_blocks(window.items):
             window.replace_items(without_stale_blocks(window.items))
@@ -383,7 +385,10 @@ class ShardState:
             meta.window.unsummarized = tuple(missed[-UNSUMMARIZED_RANGES_MAX:])
         why = diff_extents(before, context.window_extents(), outcome, command)
         if is_trimmed or (why.compaction and (why.skipped or why.evicted or why.edited)):
-            meta.window.trimmed_for = self.limits(context)
+            limits = self.limits(context)
+            meta.window.trimmed_for = (
+                limits if margin is None else msgspec.structs.replace(limits, margin=margin)
+            )
         if hidden:
             why = msgspec.structs.replace(why, replaced=tuple(merged([*why.replaced, *hidden])))
         self.record_window(context, why, base_version)

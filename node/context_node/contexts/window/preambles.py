@@ -57,15 +57,14 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def with_settings(
         self, instructions: bytes | None, tools: bytes | None, *, is_override: bool
     ) -> "Preamble":
-        """The preamble after a request, without sizes. A PUT keeps what it omits. An override gives
-        such a setting the context's own value, and remembers the own values that it replaces."""
+        """The preamble after a request, without sizes. A setting that it omits has the context's
+        own value. An override remembers the own values that it replaces."""
         values, overridden = list[bytes](), list[bytes | None]()
         present = self.instructions, self.tools
         for value, own, given in zip(present, self.overridden, (instructions, tools), strict=True):
             kept = value if own is None else own
-            values.append(given if given is not None else kept if is_override else value)
-            is_replaced = kept != values[-1] and (is_override or given is None)
-            overridden.append(kept if is_replaced else None)
+            values.append(kept if given is None else given)
+            overridden.append(kept if is_override and kept != values[-1] else None)
         return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))
 
     def over(self, policy: "Preamble") -> "Preamble":

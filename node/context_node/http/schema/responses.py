@@ -393,9 +393,10 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
     """All of an export's line but its messages. `view` is the context as the API returns it."""
     fields = {
         "id": view["id"],
-        **{name: view[name] for name in (*CONFIG_FIELDS, "instructions", "tools") if name in view},
+        **view["own_settings"],
+        **{at: view[at] for at in ("metadata", "retention", "instructions", "tools") if at in view},
     }
-    fields["policy"] = policy_for_request(view["policy"])
+    fields["policy"] = policy_for_request(fields["policy"])
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
     return fields | {"deleted": True} if view["status"] == "tombstoned" else fields

@@ -65,6 +65,8 @@ from context_node.tokens import find_rates
 
 NO_CHANGE = PutContext()
 
+_BESIDE_WINDOW = dict.fromkeys(("metadata", "default_metadata", "retention", "key"))
+
 
 @dataclass(kw_only=True, eq=False)
 class ContextSettings:
@@ -106,6 +108,7 @@ class ContextSettings:
             sets_model=request.model is not None,
             default_metadata=encode_json(defaults) if defaults else None,
             retention=request.retention,
+            sets_window=replace(request, **_BESIDE_WINDOW) != NO_CHANGE,
         )
 
     async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
@@ -139,7 +142,7 @@ class ContextSettings:
         """Whether a context exists, and has the settings of a call. None stands for any."""
         if (context := replica.context(context_id)) is None:
             return False
-        if call is None or (call.hash and call.hash == context.meta.settings_hash):
+        if call is None or _has_hash(context, call, read):
             return True
         if call.given is None:
             return False
@@ -161,7 +164,7 @@ class ContextSettings:
         the call has only a hash, and the context has another one."""
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_refill(context):
-            has_hash = call is None or call.hash in ("", context.meta.settings_hash)
+            has_hash = call is None or not call.hash or _has_hash(context, call, read)
             if has_hash and self.are_in_force(replica, context_id, call, read):
                 return if_version
 
@@ -173,8 +176,10 @@ class ContextSettings:
                 return if_version  # The call itself creates it, or reports that it is missing.
             if call is not None and call.given is not None:
                 request = _for_model(context, call.given, read)
-                command = self._override(context_id, request, call.hash)
-            elif not self.are_in_force(replica, context_id, call):
+                is_for_read = call.hash and request != call.given and request.token_budget is None
+                name = _hash_with_model(call, read) if is_for_read else call.hash
+                command = self._override(context_id, request, name)
+            elif not self.are_in_force(replica, context_id, call, read):
                 raise settings_needed()
             basis = context and version_basis(context)
             version = 0 if context is None else context.meta.version
@@ -204,8 +209,7 @@ class ContextSettings:
         else:
             old, basis = context.preamble, model_basis(context.meta.config)
             config, _ = changed_configs(context.meta, command, state.policies)
-        is_override = command.is_override and context is not None
-        new = old.with_settings(request.instructions, request.tools, is_override=is_override)
+        new = _preamble_after(old, command, request, is_new=context is None)
         await count_policy(replica, config.policy.ref, config.tokenizer, command.at_ms)
         recount = request.recount or config.tokenizer != basis.tokenizer
         preamble = await preamble_change(old, new, config.tokenizer, recount=recount)
@@ -268,6 +272,23 @@ def settings_needed() -> SettingsNeeded:
     )
 
 
+def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
+    """Whether the settings in force are those that the hash of a call names, for this read."""
+    meta = context.meta
+    if not call.hash or call.hash != meta.settings_hash:
+        return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
+    return meta.config.has_own_budget or _model_budget(read) <= meta.config.token_budget
+
+
+def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
+    """The name of settings in which the model of a read has taken the place of the call's."""
+    return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
+
+
+def _model_budget(read: ReadWindow | None) -> int:
+    return model_named(read.model_family or read.model).budget_tokens if read and read.model else 0
+
+
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
     """The settings of a call, with the budget that its models need. A read for a larger model gets
     that model's budget, unless one is set. And a budget that the context has for its own model is
@@ -278,14 +299,9 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
     if read is not None and read.model and not (own and own.has_own_budget):
         named = request.model_family or request.model
         budget = model_named(named).budget_tokens if named else own.token_budget if own else 0
-        if model_named(read.model_family or read.model).budget_tokens > budget:
+        if _model_budget(read) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
-    if (
-        own
-        and own.has_own_budget
-        and own.model
-        and request.model not in (None, own.model, own.alias)
-    ):
+    if own and own.has_own_budget and request.model not in (None, own.model, own.alias):
         budget = model_named(request.model_family or request.model or "").budget_tokens
         if 0 < budget < own.token_budget:
             return replace(request, token_budget=budget)
@@ -309,13 +325,22 @@ def _counts_differ(old: Config, new: Config) -> bool:
     return old.tokenizer != new.tokenizer or old_rates != new_rates
 
 
+def _preamble_after(
+    old: Preamble, command: PutConfig, request: PutContext, *, is_new: bool = False
+) -> Preamble:
+    if not (command.is_override or command.sets_window):
+        return old
+    is_override = command.is_override and not is_new
+    return old.with_settings(request.instructions, request.tools, is_override=is_override)
+
+
 def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) -> bool:
     """Whether the context has these settings already."""
     context = replica.context(command.context_id)
     if context is None or request.recount:
         return False
     meta, old = context.meta, context.preamble
-    new = old.with_settings(request.instructions, request.tools, is_override=command.is_override)
+    new = _preamble_after(old, command, request)
     return (
         command.settings_hash in ("", meta.settings_hash)
         and replace(new, sizes=old.sizes) == old

@@ -205,7 +205,7 @@ class PastWindows:
             replacements = replacements_since(extents, reversed(passed), stays, replacements)
             extents = without_replaced_entries(extents, replacements, meta.window.by_hand)
             if not _serves(rewrite, wanted):  # There is no better window to begin with.
-                extents = [at for at in extents if type(at) is not Summary or stays(at)]
+                extents = [_uncut(at) for at in extents if type(at) is not Summary or stays(at)]
                 told = [(at.first, at.last) for at in extents if type(at) is Summary]
                 gone = without([(1, rewrite.head_seq)], merged([*told, *meta.window.by_hand]))
                 returning = merged([*returning, *gone])
@@ -388,6 +388,11 @@ class PastWindows:
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
     """Whether a window has all that it would have under the wanted settings."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
+
+
+def _uncut(extent: Extent) -> Extent:
+    """A message without what a compaction has taken from it. Pins are put back later."""
+    return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
