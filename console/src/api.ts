@@ -4,7 +4,6 @@ import type {
   components,
   ContextResponse,
   ContextsResponse,
-  DryRunResponse,
   Message,
   MessagesResponse,
   PolicyPreviewResponse,
@@ -13,7 +12,7 @@ import type {
   WindowResponse,
 } from "../../clients/typescript/src/api.js";
 
-export type { ContextResponse, DryRunResponse, Message, PolicyPreviewResponse, WindowResponse };
+export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
 export type { SearchResponse, SearchResult };
 export type Explained = components["schemas"]["Explained"];
 export type Item = components["schemas"]["WindowItem"];

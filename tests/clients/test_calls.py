@@ -224,9 +224,7 @@ def test_a_summary_replaces_a_range_and_a_pin_stays(chat: Context) -> None:
     chat.append(QUESTION, ANSWER, QUESTION, ANSWER)
     chat.pin(2)
     summary = {"role": "user", "content": "Asked twice."}
-    preview = chat.preview_compact(summary, covers=(3, 4))
     version = chat.compact(summary, covers=(3, 4))
-    assert (preview.leaves, preview.version) == ([[3, 4]], version - 1)
     window = chat.window("openai", if_version=version)
     assert "Asked twice." in str(window.messages)
     assert "Asked twice." not in str(chat.window("openai", at_version=1).messages)

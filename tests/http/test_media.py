@@ -353,13 +353,9 @@ async def test_a_summary_keeps_a_large_file_only_of_the_messages_that_it_replace
 
         refused = await api.call("POST", f"{CHAT}/compact", {**body, "covers": [1, 1]})
         body["covers"] = [1, 3]  # type: ignore[list-item]
-        tried = await api.call(
-            "POST", f"{CHAT}/compact", {**body, "dry_run": True, "include_window": True}
-        )
         await api.call("POST", f"{CHAT}/compact", body)
 
         assert (refused.status, refused.field) == (422, "replacement")
-        assert tried.json["window"]["messages"] == (await read(api, f"{CHAT}/context"))["messages"]
         window = await read(api, f"{CHAT}/context?format=openai")
         assert URL in msgspec.json.encode(window["messages"][0]).decode()
 

@@ -130,16 +130,6 @@ async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_p
     [
         ("GET", "context", None),
         ("POST", "messages", {"message": {"role": "assistant", "content": "Hm."}, "window": {}}),
-        (
-            "POST",
-            "compact",
-            {
-                "replacement": [{"role": "assistant", "content": "Hm."}],
-                "covers": [2, 2],
-                "dry_run": True,
-                "include_window": True,
-            },
-        ),
     ],
 )
 async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(

@@ -46,10 +46,6 @@ MORE_REQUESTS: dict[str, list[tuple[str, Any]]] = {
         ("", {"message": {"role": "user", "content": "Hi"}, "if_version": 1}),
         ("", {"message": {"role": "user", "content": "Hi"}, "window": {}}),
     ],
-    "compactContext": [
-        ("", {"rebuild": True, "dry_run": True, "include_window": True}),
-        ("", {"covers": [1, 2], "replacement": [], "dry_run": True, "include_window": True}),
-    ],
     "getWindow": [("?explain=true", None), ("?at_version=1", None)],
     "previewPolicy": [("", {"context": "chat-1", "include_window": True})],
     "takeCompactions": [("?wait_s=20", None)],

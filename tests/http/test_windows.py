@@ -187,30 +187,6 @@ async def test_a_window_is_read_as_it_was_when_the_model_answered(tmp_path: Path
         assert (ahead.status, ahead.error) == (409, "version_conflict")
 
 
-async def test_a_dry_run_says_what_a_rewrite_would_change(tmp_path: Path) -> None:
-    path = "/v1/contexts/c1"
-    summary = {"covers": [2, 4], "replacement": [{"role": "user", "content": "We talked."}]}
-    async with node_api(tmp_path) as api:
-        await appended(api, "c1", 5)
-        before = (await api.get(f"{path}/context")).json
-        tried = await api.call(
-            "POST", f"{path}/compact", {**summary, "dry_run": True, "include_window": True}
-        )
-        assert tried.status == 200
-        assert (await api.get(f"{path}/context")).json == before
-        assert (tried.json["version"], tried.json["leaves"]) == (before["version"], [[2, 4]])
-        assert tried.json["tokens_before"] == before["used_tokens"]
-
-        assert (await api.call("POST", f"{path}/compact", summary)).status == 200
-        after = (await api.get(f"{path}/context")).json
-        assert tried.json["window"] == after
-        assert tried.json["tokens_after"] == after["used_tokens"]
-        rebuilt = await api.call("POST", f"{path}/compact", {"rebuild": True, "dry_run": True})
-        assert (rebuilt.json["leaves"], rebuilt.json["returns"]) == ([], [[2, 4]])
-        split = {**summary, "covers": [9, 12], "dry_run": True}
-        assert (await api.call("POST", f"{path}/compact", split)).status == 422
-
-
 async def test_a_large_window_is_fitted_beside_other_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,11 +33,10 @@ STEP = {"message": {"role": "user", "content": "word " * 30_000}}
         ("DELETE", "/messages/5", None),
         ("PUT", "/branch", {"head": COUNT - 2}),
         ("POST", "/compact", {"rebuild": True}),
-        ("POST", "/compact", {"rebuild": True, "dry_run": True}),
         ("POST", "/fork", {}),
         ("POST", "/messages", STEP),
     ],
-    ids=["read", "recount", "pin", "erase", "switch", "rebuild", "dry run", "fork", "evict"],
+    ids=["read", "recount", "pin", "erase", "switch", "rebuild", "fork", "evict"],
 )
 async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, path: str, body: Any
@@ -156,9 +155,8 @@ async def test_s1_no_turn_of_the_event_loop_hashes_the_words_of_a_large_batch(
         assert [hit["seq"] for hit in found["results"]] == [2]
 
 
-@pytest.mark.parametrize("body", [{}, {"dry_run": True}], ids=["rebuild", "dry run"])
 async def test_s1_a_window_of_few_large_messages_is_rebuilt_in_a_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: dict[str, bool]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads, rebuilt = set[threading.Thread](), rewrites.rebuilt
 
@@ -173,7 +171,7 @@ async def test_s1_a_window_of_few_large_messages_is_rebuilt_in_a_thread(
             await append(one.node.service, "chat", "haystack " * (LONG_BYTES // 45))
         await one.node.flush_all()
 
-        await one.ask("POST", "/contexts/chat/compact", {"rebuild": True, **body})
+        await one.ask("POST", "/contexts/chat/compact", {"rebuild": True})
 
     assert threads and threading.main_thread() not in threads
 

@@ -79,10 +79,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         (f"{CHAT}/context?{query}", None)
         for query in ("format=openai&base=none", "at_version=1", "explain=true")
     ],
-    "compactContext": [
-        (CHAT + "/compact", REWRITE),
-        (CHAT + "/compact", {**REWRITE, "dry_run": True, "include_window": True}),
-    ],
+    "compactContext": [(CHAT + "/compact", REWRITE)],
     "reportUsage": [(CHAT + "/usage", {"usage": {"prompt_tokens": 1000}})],
     "streamContext": [(CHAT + "/stream", None)],
     "createStreamTicket": [(CHAT + "/stream-ticket", None)],

@@ -102,7 +102,6 @@ def test_a_full_tenant_adds_nothing_but_reads_retries_and_purges(cluster: Tenant
     assert tenant.say("full:chat", TEXT, Idempotency_Key="first").json() == first
     assert tenant.call("POST", f"{chat}/messages", answer)["version"] == version
     assert tenant.call("GET", f"{chat}/context")["version"] == version
-    tenant.call("POST", f"{chat}/compact", {"replacement": [message], "dry_run": True})
     assert cluster.tenant("full2:", storage_bytes=LIMIT).say("full2:chat", TEXT).is_success
     assert (
         used(tenant)

@@ -37,7 +37,6 @@ from contextstore.core.responses import (
     Page,
     PolicyPreview,
     Window,
-    WindowChange,
 )
 from contextstore.core.searches import Note, SearchResult, SearchResults
 from contextstore.policies import Policy
@@ -77,7 +76,6 @@ __all__ = [
     "TurnTaken",
     "Unavailable",
     "Window",
-    "WindowChange",
     "WindowNotRead",
     "history_tools",
 ]

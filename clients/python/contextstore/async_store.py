@@ -51,7 +51,6 @@ from contextstore.core.responses import (
     Page,
     PolicyPreview,
     Window,
-    WindowChange,
 )
 from contextstore.core.searches import Note, SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
@@ -981,23 +980,6 @@ class AsyncContext:
         id = await self._store._run(self._calls.fork(seq, id, metadata))
         settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
         return AsyncContext(self._store, id, settings)
-
-    async def preview_compact(
-        self,
-        *replacement: Any,
-        covers: tuple[int, int] | None = None,
-        through_seq: int | None = None,
-        replace_system: bool = False,
-    ) -> WindowChange:
-        """What `compact` would change with these arguments. Changes nothing."""
-        return await self._store._run(
-            self._calls.preview_compact(
-                replacement,
-                covers=covers,
-                through_seq=through_seq,
-                replace_system=replace_system,
-            )
-        )
 
     async def preview_policy(
         self,

@@ -49,7 +49,6 @@ from contextstore.core.responses import (
     Page,
     PolicyPreview,
     Window,
-    WindowChange,
 )
 from contextstore.core.searches import Note, SearchResults
 from contextstore.core.transports import HttpClient, transport
@@ -971,23 +970,6 @@ class Context:
         id = self._store._run(self._calls.fork(seq, id, metadata))
         settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
         return Context(self._store, id, settings)
-
-    def preview_compact(
-        self,
-        *replacement: Any,
-        covers: tuple[int, int] | None = None,
-        through_seq: int | None = None,
-        replace_system: bool = False,
-    ) -> WindowChange:
-        """What `compact` would change with these arguments. Changes nothing."""
-        return self._store._run(
-            self._calls.preview_compact(
-                replacement,
-                covers=covers,
-                through_seq=through_seq,
-                replace_system=replace_system,
-            )
-        )
 
     def preview_policy(
         self,

@@ -12,7 +12,6 @@ const ROOTS = [
   "AuditResponse",
   "ContextResponse",
   "ContextsResponse",
-  "DryRunResponse",
   "ErasedResponse",
   "ErasureResponse",
   "FormattedWindow",

@@ -500,28 +500,6 @@ export interface components {
             next_cursor: string | null;
         };
         /**
-         * DryRunResponse
-         * @description What a rewrite would do to the window at `version`: its size in tokens before and after, the
-         *         messages that would leave, and those that would return.
-         */
-        DryRunResponse: {
-            /** @description Version of the window. */
-            version: number;
-            tokens_before: number;
-            tokens_after: number;
-            /** @description Ranges of messages: [from_seq, to_seq], inclusive. */
-            leaves: [
-                number,
-                number
-            ][];
-            /** @description Ranges of messages: [from_seq, to_seq], inclusive. */
-            returns: [
-                number,
-                number
-            ][];
-            window?: components["schemas"]["WindowResponse"];
-        };
-        /**
          * ErasedResponse
          * @description The erased message, and the version of the context.
          */
@@ -802,7 +780,6 @@ export type UsageSum = components['schemas']['UsageSum'];
 export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
-export type DryRunResponse = components['schemas']['DryRunResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];

@@ -3,7 +3,6 @@
 import type {
   AppendResponse,
   ContextResponse,
-  DryRunResponse,
   ErasedResponse,
   Message,
   MessageMetadataResponse,
@@ -532,12 +531,6 @@ export class Context {
     return read(
       await this.write("POST", "/compact", buildRewrite(replacement, options), options.key),
     );
-  }
-
-  /** What `compact` would change with these arguments. Changes nothing. */
-  async previewCompact(replacement: object, options: CompactOptions = {}): Promise<DryRunResponse> {
-    const body = { ...buildRewrite(replacement, options), dry_run: true };
-    return read(await this.send("POST", "/compact", { body }));
   }
 
   /**

@@ -14,7 +14,6 @@ export type {
   AuditEventResponse,
   ContextResponse,
   ContextsResponse,
-  DryRunResponse,
   KeyResponse,
   Message,
   Part,

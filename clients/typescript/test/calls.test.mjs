@@ -213,8 +213,6 @@ test("a summary replaces a range, and a pin stays", async () => {
   await chat.append([QUESTION, ANSWER, QUESTION, ANSWER]);
   await chat.pin(2);
   const summary = { role: "user", content: "Asked twice." };
-  const preview = await chat.previewCompact(summary, { covers: [3, 4] });
-  assert.deepEqual(preview.leaves, [[3, 4]]);
   const { version } = await chat.compact(summary, { covers: [3, 4] });
   const window = await chat.window("openai", { ifVersion: version });
   assert.match(JSON.stringify(window.messages), /Asked twice/);

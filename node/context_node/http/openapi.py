@@ -38,7 +38,6 @@ SCHEMA_NAMES = {
     "PolicyView": "PolicyResponse",
     "RecallResult": "RecallResponse",
     "TrialResult": "PolicyTrialResponse",
-    "WindowChange": "DryRunResponse",
 }
 """The names under which clients know the results of the service."""
 STATUS_TEXT = {

@@ -101,7 +101,6 @@ class LargestRequests:
 
         page, words = f"limit={limits.page_messages_max}", "+".join(WORDS[:QUERY_WORDS_MAX])
         patch = {"metadata": self._metadata}
-        dry_run = {"rebuild": True, "dry_run": True, "include_window": True}
         step = {"message": _message("And now?"), "window": {"format": "anthropic"}}
 
         for route in ("getLive", "getReady", "getMetrics", "getOpenapi", "getDocs", "getRunbook"):
@@ -175,7 +174,6 @@ class LargestRequests:
             add("getWindow", f"{state}, past", state, f"{past}&explain=true", id=state)
             add("getWindow", f"{state}, fitted", state, "model=gpt-4o&format=openai", id=state)
             add("appendMessages", f"{state}, step", state, body=step, id=state)
-            add("compactContext", f"{state}, dry run", state, body=dry_run, id=state)
             preview = {"context": state, "token_budget": 100_000, "include_window": True}
             add("previewPolicy", state, state, body=preview)
             add("searchContext", state, state, f"q={words}&limit=100", id=state)

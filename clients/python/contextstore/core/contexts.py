@@ -28,7 +28,6 @@ from contextstore.core.responses import (
     Page,
     PolicyPreview,
     Window,
-    WindowChange,
     parse_page,
     parse_response,
 )
@@ -358,33 +357,18 @@ class ContextCalls:
         replace_system: bool,
         key: str | None,
     ) -> Steps[int]:
-        body = _rewrite(
-            replacement,
-            covers=covers,
-            through_seq=through_seq,
-            if_version=if_version,
-            replace_system=replace_system or None,
-        )
+        given = list(replacement)
+        if not given and covers is None:
+            raise TypeError("Give messages to replace the window, or covers to remove some.")
+        options = {
+            "covers": covers,
+            "through_seq": through_seq,
+            "if_version": if_version,
+            "replace_system": replace_system or None,
+        }
+        body = {"replacement": extract_messages(given) if given else [], **_given(options)}
         response = yield from self._send("POST", "/compact", body=body, key=key or new_key())
         return int(response.json()["version"])
-
-    def preview_compact(
-        self,
-        replacement: Iterable[Any],
-        *,
-        covers: tuple[int, int] | None,
-        through_seq: int | None,
-        replace_system: bool,
-    ) -> Steps[WindowChange]:
-        body = _rewrite(
-            replacement,
-            covers=covers,
-            through_seq=through_seq,
-            replace_system=replace_system or None,
-            dry_run=True,
-        )
-        response = yield from self._send("POST", "/compact", body=body)
-        return parse_response(WindowChange, response.json())
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
         """`options` are the fields of the request."""
@@ -525,19 +509,6 @@ def _is_free(request: Steps[Response]) -> Steps[bool]:
             raise
         return False
     return True
-
-
-def _rewrite(
-    replacement: Iterable[Any], *, covers: tuple[int, int] | None, **options: Any
-) -> dict[str, Any]:
-    """The body of a rewrite of the window."""
-    given = list(replacement)
-    if not given and covers is None:
-        raise TypeError("Give messages to replace the window, or covers to remove some.")
-    return {
-        "replacement": extract_messages(given) if given else [],
-        **_given({"covers": covers, **options}),
-    }
 
 
 def key_info(exchange: Exchange) -> Steps[KeyInfo]:

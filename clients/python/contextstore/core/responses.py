@@ -145,20 +145,6 @@ class Page:
 
 
 @dataclass(frozen=True)
-class WindowChange:
-    """What a change would do to a window."""
-
-    version: int
-    """The version of the window, which stays."""
-    tokens_before: int
-    tokens_after: int
-    leaves: list[list[int]]
-    """The messages that would leave, as pairs of a first and a last seq."""
-    returns: list[list[int]]
-    """The messages that would return."""
-
-
-@dataclass(frozen=True)
 class PolicyPreview:
     """A conversation under its present settings and under others. Both have `used_tokens` and
     `leaves` (the messages that the last window does not have), `rewrites`, and `stable_share`: the

@@ -15,7 +15,6 @@ from context_node.contexts.api.fields import (
     ANY_WINDOW,
     Budget,
     Count,
-    EncodedWindow,
     Instructions,
     JsonObject,
     Ranges,
@@ -296,18 +295,6 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     def body(self) -> bytes | None:
         """The JSON in one piece."""
         return None if self.pieces is None else b"".join(self.pieces)
-
-
-class WindowChange(msgspec.Struct, frozen=True):
-    """What a rewrite would do to the window at `version`: its size in tokens before and after, the
-    messages that would leave, and those that would return."""
-
-    version: Version
-    tokens_before: Count
-    tokens_after: Count
-    leaves: Ranges
-    returns: Ranges
-    window: EncodedWindow | UnsetType = UNSET
 
 
 class TrialResult(msgspec.Struct, frozen=True):

@@ -24,7 +24,7 @@ from msgspec import UNSET
 from context_node import formats
 from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.views import Page, TrialResult, WindowChange
+from context_node.contexts.api.views import Page, TrialResult
 from context_node.contexts.window.items import FileRef
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
@@ -157,7 +157,7 @@ def window_keys(preview: TrialResult) -> set[str]:
     return file_keys(map(bytes, _window(preview.window).messages))
 
 
-def with_window(preview: WindowChange | TrialResult) -> WindowChange | TrialResult:
+def with_window(preview: TrialResult) -> TrialResult:
     """A preview that is ready to be encoded: the bytes of its window are marked as JSON."""
     window = preview.window and pre_encoded(preview.window)
     return msgspec.structs.replace(preview, window=window)

@@ -13,20 +13,18 @@ from context_node.contexts.api.requests import (
     ReadWindow,
     Usage,
 )
-from context_node.contexts.api.views import ContextView, WindowChange, WindowJson
+from context_node.contexts.api.views import ContextView, WindowJson
 from context_node.formats.usage import input_tokens, is_summed
-from context_node.http.auth import require
 from context_node.http.calls import Call
 from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import call_settings, check_min_version, shown_context
-from context_node.http.handlers.media import json_for_clients, window_with_files, with_window
+from context_node.http.handlers.media import window_with_files
 from context_node.http.responses import Forbidden
 from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
-from context_node.messages.file_stubs import file_keys
 from context_node.messages.shapes import FormatError
 from context_node.security.key_format import Scope
 
@@ -122,20 +120,9 @@ async def _window_response(
     return call.respond_in_pieces(window.pieces)
 
 
-@routes.add(
-    "POST",
-    CONTEXT + "/compact",
-    WRITE,
-    PATH,
-    body=CompactBody,
-    returns=VersionResponse | WindowChange,
-)
-async def compact_context(
-    call: Call, context_id: str, key: str | None
-) -> VersionResponse | web.Response:
-    """Replace messages of the window.
-
-    A dry run also needs the scope `read`."""
+@routes.add("POST", CONTEXT + "/compact", WRITE, PATH, body=CompactBody)
+async def compact_context(call: Call, context_id: str, key: str | None) -> VersionResponse:
+    """Replace messages of the window."""
     limits = call.limits
     upload = await read_upload(call, context_id, is_replacement=True)
     body, is_repaired = parsing.decode_repaired(upload.json, _COMPACT, limits.json_depth_max)
@@ -149,25 +136,8 @@ async def compact_context(
         key=key,
         if_incarnation=None if body.if_incarnation is None else int(body.if_incarnation),
     )
-    if body.include_window and not body.dry_run:
-        raise InvalidRequest("include_window works only with dry_run.", field="include_window")
-    if body.dry_run:
-        require(call.identity, Scope.READ, "A dry run shows the window, so it also")
-        has_window = body.include_window is True
-        preview = await call.service.compactions.preview_compact(context_id, operation, has_window)
-        return await _dry_run_response(call, context_id, *preview)
     result = await call.service.compactions.compact(context_id, operation)
     return VersionResponse(result.version, is_repaired or UNSET)
-
-
-async def _dry_run_response(
-    call: Call, context_id: str, change: WindowChange, messages: list[bytes]
-) -> web.Response:
-    before, opening, after = msgspec.json.encode(with_window(change)).partition(b'"messages":[')
-    if keys := file_keys(messages):
-        messages = [await json_for_clients(each, keys, context_id, "inline") for each in messages]
-    listed = [piece for message in messages for piece in (b",", message)][1:]
-    return await window_with_files(call, context_id, [before, opening, *listed, after], keys)
 
 
 @routes.add(

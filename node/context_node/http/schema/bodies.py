@@ -253,10 +253,6 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     one has its id."""
     rebuild: bool | None = None
     """Build the window again from the history."""
-    dry_run: bool | None = None
-    """Change nothing, and say what would change."""
-    include_window: bool | None = None
-    """With `dry_run`: also return the new window."""
 
 
 class NamedPolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

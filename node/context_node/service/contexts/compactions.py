@@ -1,4 +1,4 @@
-"""Compacts windows on request, and shows what a rewrite or a policy would do, without writing.
+"""Compacts windows on request, and shows what a policy would do, without writing.
 
 The users' own workers also get the ranges that they must replace here (`compactors/scheduler.py`).
 """
@@ -15,17 +15,17 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import in_slices, in_thread, next_slice, reserve_memory
+from context_node.admission.scheduler import in_slices, next_slice, reserve_memory
 from context_node.compactors.scheduler import Scheduler, is_full
 from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
 from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResult, WindowChange
+from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResult
 from context_node.contexts.apply.checks import conflict, model_basis, window_basis
 from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.fitting import Replay
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
-from context_node.contexts.render import render_window, window_metadata
+from context_node.contexts.render import window_metadata
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.commands import (
     PutConfig,
@@ -38,7 +38,6 @@ from context_node.contexts.shard.context import (
     Config,
     Context,
     calibration,
-    extra_tokens,
     opening_tokens,
 )
 from context_node.contexts.shard.policies import changed_configs, first_config
@@ -57,7 +56,6 @@ from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
 from context_node.contexts.window.ranges import Range, merged, without
 from context_node.formats import PARTS
 from context_node.messages.parts import encode_json, shown_part
-from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import ROWS_PER_QUERY
@@ -71,7 +69,6 @@ from context_node.service.preparation import MessagePreparer, count_preamble, to
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
-from context_node.service.windows.window_reads import present_view
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
@@ -182,27 +179,6 @@ class Compactions(Operations):
             key=key,
             basis=basis,
         )
-
-    @read(On.SHARD_LEADER)
-    async def preview_compact(
-        self, context_id: str, request: Compact, has_window: bool
-    ) -> tuple[WindowChange, list[bytes]]:
-        """What `compact` would do now; with `has_window` also the new window. Its messages come
-        apart from it, because joining them takes a second copy. Raises as `compact` would."""
-        attempt = partial(self._preview_compact, context_id, request, has_window)
-        return await self.proposer.repeat(context_id, attempt)
-
-    async def _preview_compact(
-        self, context_id: str, request: Compact, has_window: bool
-    ) -> tuple[WindowChange, list[bytes]]:
-        replica, command = await self._rewrite_command(context_id, request)
-        await self.writes.withdrawals.confine(replica, context_id)
-        after, change = await replica.on_copy(context_id, partial(_tried, command))
-        if not has_window:
-            return change, []
-        view = present_view(replica, after, self.rules.window_items_max)
-        window = render_window(await in_thread(view.metadata), (), view.preamble)
-        return replace(change, window=window), [item.body for item in after.window.items]
 
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
@@ -326,26 +302,6 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
     policy = state.policies.get(config.policy.ref or "")
     preamble = own.over(NO_PREAMBLE if policy is None else policy.record.preamble)
     return msgspec.structs.replace(preamble, sizes=await count_preamble(preamble, config.tokenizer))
-
-
-def _tried(
-    command: RewriteWindow | RebuildWindow, copy: MachineCopy
-) -> tuple[Context, WindowChange]:
-    """The context as the command would leave it. Raises the `ApiError` with which the command
-    would be refused now."""
-    context = copy.machine.existing(command)
-    version, tokens = context.meta.version, context.window.tokens
-    old = _messages(context.window.items)
-    result, _ = copy.apply(0, replace(command, key=None))
-    accepted(result)
-    new, extra = _messages(context.window.items), extra_tokens(context.meta)
-    return context, WindowChange(
-        version=version,
-        tokens_before=max(0, tokens + extra),
-        tokens_after=max(0, context.window.tokens + extra),
-        leaves=without(old, new),
-        returns=without(new, old),
-    )
 
 
 def _to_items(prepared_messages: Sequence[PreparedMessage]) -> list[Item]:
