@@ -538,13 +538,12 @@ spec:
                     partsMax: {type: integer, format: int32, minimum: 1, maximum: 4096, description: Maximum number of parts in a message (256).}
                     streamsMax: {type: integer, format: int32, minimum: 0, maximum: 100000, description: Maximum number of open streams on a node (2048).}
                     keyStreamsMax: {type: integer, format: int32, minimum: 1, maximum: 100000, description: Maximum number of open streams of one API key on a node (three quarters of streamsMax).}
-                    ticketStreamsMax: {type: integer, format: int32, minimum: 1, maximum: 100000, description: Maximum number of open streams of one stream ticket on a node (8).}
                     inFlightBytesMax: {type: integer, format: int64, minimum: 1048576, maximum: 17179869184, description: Maximum size of the requests in progress and the unsent responses on a node in bytes (64 MiB).}
                     connectionsMax: {type: integer, format: int32, minimum: 1, maximum: 1000000, description: Maximum number of open connections on a node (8192).}
                 config:
                   description: >-
                     Other settings of the nodes by their names in docs/reference/settings.md, with
-                    values as text (`wal_bytes_max: 8MiB`). Settings that the operator controls are
+                    values as text (`log_level: debug`). Settings that the operator controls are
                     refused. A change restarts the nodes one by one.
                   type: object
                   maxProperties: 64

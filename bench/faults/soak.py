@@ -43,7 +43,7 @@ SHARE = 0.7
 WARM_UP_S = 15.0
 SAMPLE_S = 5.0
 GROWTH_MAX = 1.1
-DEFAULTS = ["--shards", "32", "--shard-log-bytes-max", "16MiB"]
+DEFAULTS = ["--shards", "32", f"--constant=maintenance.shard_log_bytes_max={16 << 20}"]
 """Settings of a node as users have them. `Machine` makes them smaller."""
 
 

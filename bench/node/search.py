@@ -132,7 +132,7 @@ def report(name: str, times_ms: list[float]) -> None:
 
 
 def measure_searches(folder: Path, texts: Texts, messages: int, seconds: int) -> None:
-    with node_server(folder, *OPTIONS, "--dirty-age-s-max", "0.5") as server:
+    with node_server(folder, *OPTIONS, "--constant=maintenance.dirty_age_s_max=0.5") as server:
         api, done = Api(server.url), threading.Event()
         fill(api, texts, "short", 600)
         for number in range(100):

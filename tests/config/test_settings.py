@@ -66,9 +66,9 @@ def test_any_source_overrides_the_defaults_of_a_command() -> None:
         ("MESSAGE_BYTES_MAX", "64KiB", 65_536),
         ("MESSAGE_BYTES_MAX", "2 MiB", 2_097_152),
         ("MESSAGE_BYTES_MAX", "1_000_000", 1_000_000),
-        ("HEARTBEAT_S", "0.5", 0.5),
+        ("REQUEST_TIMEOUT_S", "0.5", 0.5),
         ("OPEN", "yes", True),
-        ("COMPRESSION", "off", False),
+        ("SEARCH_INDEX", "off", False),
         (
             "CORS_ORIGINS",
             "https://a.example, https://b.example",
@@ -90,10 +90,17 @@ def test_environment_variables_are_parsed_by_the_type_of_the_setting(
 
 
 def test_a_setting_reaches_the_class_of_its_part() -> None:
-    flags = {"queue_wait_s": "2", "archive_flush_s": "3", "wal_bytes_max": "9MiB"}
+    flags = {"queue_wait_s": "2", "archive_flush_s": "3"}
     settings = load_settings(flags=flags, env={}).settings
     assert (settings.limits.admission.queue_wait_s, settings.archive.flush_s) == (2, 3)
-    assert settings.wal_bytes_max == 9 << 20 != settings.maintenance.wal_bytes_max
+
+
+def test_a_constant_is_no_setting_but_a_test_can_change_it() -> None:
+    loaded = load_settings(env={"CONTEXTSTORE_RAFT_TICK_S": "1"})
+    assert loaded.settings == Settings() and "is not a setting" in loaded.warnings[0]
+    flags = {"election_ticks": "5", "constants": ("cluster.raft_tick_s=0.05",)}
+    cluster = load_settings(flags=flags, env={}).settings.cluster
+    assert (cluster.raft_tick_s, cluster.election_ticks) == (0.05, 5)
 
 
 @pytest.mark.parametrize(
@@ -109,8 +116,8 @@ def test_a_setting_reaches_the_class_of_its_part() -> None:
             "1 mile",
             "'1 mile' is not an integer number of bytes (such as 65536 or 64KiB)",
         ),
-        ("HEARTBEAT_S", "nan", "'nan' is not a number"),
-        ("HEARTBEAT_S", "0", "'0' is outside 0.1 to 300 s"),
+        ("REQUEST_TIMEOUT_S", "nan", "'nan' is not a number"),
+        ("REQUEST_TIMEOUT_S", "0", "'0' is outside 0.1 to 600 s"),
         ("OPEN", "maybe", "'maybe' is not true or false"),
         ("DEFAULT_TOKENIZER", "p50k_base", "'p50k_base' must be one of o200k_base, cl100k_base"),
         ("NODE_NAME", "Node 1", "'Node 1' must match"),
@@ -176,8 +183,6 @@ def test_a_kubernetes_service_link_is_not_mistaken_for_the_port() -> None:
     ("env", "named"),
     [
         ({"BATCH_BYTES_MAX": "512KiB"}, "batch_bytes_max"),
-        ({"BATCH_BYTES_MAX": "32MiB"}, "proposal_queue_bytes_max"),
-        ({"NODE_LOG_BYTES_MAX": "1MiB"}, "node_log_bytes_max"),
         ({"DEFAULT_TRIGGER_RATIO": "0.7", "DEFAULT_TARGET_RATIO": "0.7"}, "default_target_ratio"),
     ],
 )
@@ -237,10 +242,10 @@ def command() -> click.Command:
     @click.command()
     @setting_options(defaults={"drain_s": 0.0})
     def show(flags: dict[str, object], config: Path | None) -> None:
-        given = {name: value for name, value in flags.items() if value is not None}
+        given = {name: value for name, value in flags.items() if value not in (None, ())}
         settings = load_settings(flags=flags, env={}, config=config).settings
         click.echo(
-            f"{sorted(given)} {settings.port} {settings.open} {settings.limits.compression}"
+            f"{sorted(given)} {settings.port} {settings.open} {settings.search_index}"
             f" {settings.drain_s:g}"
         )
 
@@ -249,9 +254,9 @@ def command() -> click.Command:
 
 def test_only_the_given_flags_are_passed_to_the_command(tmp_path: Path) -> None:
     config = toml(tmp_path, "drain_s = 9")
-    arguments = ["--port", "4100", "--open", "--no-compression", "--config", str(config)]
+    arguments = ["--port", "4100", "--open", "--no-search-index", "--config", str(config)]
     result = CliRunner().invoke(command(), arguments, catch_exceptions=False)
-    assert result.output == "['compression', 'open', 'port'] 4100 True False 9\n"
+    assert result.output == "['open', 'port', 'search_index'] 4100 True False 9\n"
     nothing = CliRunner().invoke(command(), [], catch_exceptions=False)
     assert nothing.output == "[] 4000 False True 5\n"
 
@@ -259,7 +264,7 @@ def test_only_the_given_flags_are_passed_to_the_command(tmp_path: Path) -> None:
 def test_help_shows_only_the_common_options() -> None:
     text = CliRunner().invoke(command(), ["--help"]).output
     assert "--port" in text and "default: 4000" in text
-    assert "--dirty-bytes-max" not in text
+    assert "--parts-max" not in text and "--constant" not in text
 
 
 def test_every_setting_has_a_description_and_every_number_a_range() -> None:

@@ -75,7 +75,7 @@ async def test_s2_a_ticket_and_a_key_get_429_above_their_streams(tmp_path: Path)
 
         refused = await api.get(f"{CHAT}/stream{first}", SSE)
         assert (refused.status, refused.json["details"]["ticket_streams_max"]) == (429, 2)
-        assert "ticket_streams_max" in refused.json["message"] and refused.headers["Retry-After"]
+        assert "2 open streams" in refused.json["message"] and refused.headers["Retry-After"]
         again = await api.get(f"{CHAT}/stream{first}", renewed)
         assert again.body == b": not ready\n\n", "a renewed ticket is the same, and must try again"
 

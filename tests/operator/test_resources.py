@@ -87,13 +87,13 @@ def test_nodes_know_every_setting_from_the_operator() -> None:
     spec = {
         "defaults": {"tokenBudget": 5, "model": "gpt-5.2", "policyRef": {"name": "p"}},
         "limits": {"partsMax": 9, "streamsMax": 1},
-        "config": {"wal_bytes_max": "8MiB"},
+        "config": {"log_level": "debug"},
     }
     given = settings.settings(cluster(spec))
     assert set(given) <= {row.name for row in SPECS}
     assert given["parts_max"] == "9"
     assert (given["default_policy"], given["default_model"]) == ("p", "gpt-5.2")
-    assert given["wal_bytes_max"] == "8MiB"
+    assert given["log_level"] == "debug"
 
 
 def test_a_pod_advertises_its_dns_name_which_its_certificate_has() -> None:

@@ -4,8 +4,8 @@ import pytest
 
 from context_node import tokens
 from context_node.cluster.endpoint import leader_wait_s
-from context_node.config.settings import TOKENIZERS, ClusterOptions
-from context_node.server.options import NodeOptions
+from context_node.config.settings import TOKENIZERS, ClusterOptions, HttpLimits, Settings
+from context_node.server.options import NodeOptions, node_options
 
 
 @pytest.mark.parametrize(
@@ -22,6 +22,11 @@ def test_a_request_waits_for_two_elections_and_at_most_half_its_timeout(
     tick_s: float, timeout_s: float, expected: float
 ) -> None:
     assert leader_wait_s(ClusterOptions(raft_tick_s=tick_s), timeout_s) == pytest.approx(expected)
+
+
+def test_the_largest_request_fits_into_the_queue_of_a_shard() -> None:
+    options = node_options(Settings(limits=HttpLimits(batch_bytes_max=64 << 20)))
+    assert options.proposal_queue_bytes_max == 64 << 20
 
 
 def test_every_tokenizer_can_be_a_default() -> None:

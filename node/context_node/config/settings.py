@@ -3,7 +3,7 @@
 
 `Settings` has them all. The settings of one part of the node are a class of their own, such as
 `HttpLimits`, and that part gets only this class. A field without `setting()` is a constant that
-only tests change.
+only tests change; in a real process, with the hidden option `--constant`.
 
 `load_settings` returns an immutable `Settings` whose values are in range and consistent
 (`problems`). The page docs/reference/settings.md is generated from the table.
@@ -100,14 +100,12 @@ class ClusterOptions:
         reason="name of this node's machine, if it runs several nodes; the replicas of a shard are "
         "placed on different machines if possible",
     )
-    raft_tick_s: float = setting(
-        0.1, group=CLUSTER, unit="s", low=0.005, high=5,
-        reason="duration of a Raft tick; nodes send a heartbeat every second tick",
-    )
+    raft_tick_s: float = 0.1
+    """Duration of a Raft tick."""
     election_ticks: int = setting(
         10, group=CLUSTER, unit="ticks", low=4, high=100,
-        reason="minimum time without a leader before an election; the actual time is random, up to "
-        "twice as long. It must exceed the pauses of a healthy node",
+        reason="minimum time without a leader before an election, in ticks of 0.1 s; the actual "
+        "time is random, up to twice as long. It must exceed the pauses of a healthy node",
     )
 
     slow_disk_s: float = setting(
@@ -157,10 +155,8 @@ class AdmissionLimits:
 class HttpLimits:
     """The limits of the HTTP API."""
 
-    id_bytes_max: int = setting(
-        256, group=LIMITS, unit="bytes", low=16, high=1024,
-        reason="maximum length of a context id, message id or idempotency key",
-    )
+    id_bytes_max: int = 256
+    """Maximum length of a context id, message id or idempotency key."""
     message_bytes_max: int = setting(
         MIB, group=LIMITS, unit="bytes", low=KIB, high=16 * MIB,
         reason="maximum size of a message without its files; larger messages take longer to count "
@@ -201,10 +197,8 @@ class HttpLimits:
         reason="maximum number of parts in one message; each is counted, and can be removed from "
         "the window on its own",
     )
-    json_depth_max: int = setting(
-        64, group=LIMITS, unit="levels", low=8, high=256,
-        reason="maximum nesting of a body; checked before decoding",
-    )
+    json_depth_max: int = 64
+    """Maximum nesting of a body. It is checked before decoding."""
     request_timeout_s: float = setting(
         30.0, group=LIMITS, unit="s", low=0.1, high=600,
         reason="time after which a request fails with 503; a write may still succeed, so retry it "
@@ -217,15 +211,10 @@ class HttpLimits:
         "longest idle one. If the limit of open files is too low, the node reduces this value and "
         "logs a warning",
     )
-    header_timeout_s: float = setting(
-        20.0, group=LIMITS, unit="s", low=0.1, high=600,
-        reason="time after which a new connection is closed if it has sent no complete request "
-        "headers; after a response the keep-alive timeout (75 s) applies",
-    )
-    page_messages_max: int = setting(
-        1000, group=LIMITS, unit="messages", low=1, high=10_000,
-        reason="maximum `limit` of a page",
-    )
+    header_timeout_s: float = 20.0
+    """Time after which a new connection is closed if it has sent no complete request headers."""
+    page_messages_max: int = 1000
+    """Maximum `limit` of a page."""
     streams_max: int = setting(
         2048, group=STREAMS, unit="streams", low=0, high=100_000,
         reason="maximum number of open streams; each uses a socket and a buffer",
@@ -235,24 +224,13 @@ class HttpLimits:
         reason="maximum number of open streams of one API key on a node, with those of its "
         "tickets; if not set, three quarters of `streams_max`",
     )
-    ticket_streams_max: int = setting(
-        8, group=STREAMS, unit="streams", low=1, high=100_000,
-        reason="maximum number of open streams of one stream ticket on a node",
-    )
-    heartbeat_s: float = setting(
-        15.0, group=STREAMS, unit="s", low=0.1, high=300,
-        reason="time without an event after which a stream sends a heartbeat; proxies close silent "
-        "connections after 30 to 60 s",
-    )
-    compression: bool = setting(
-        True, group=PROCESS,
-        reason="compress responses with gzip or zstd if the client accepts it; streams are never "
-        "compressed, and windows only for public addresses and through proxies",
-    )
-    compression_bytes_min: int = setting(
-        KIB, group=PROCESS, unit="bytes", low=64, high=MIB,
-        reason="minimum size of a compressed response",
-    )
+    ticket_streams_max: int = 8
+    """Maximum number of open streams of one stream ticket on a node."""
+    heartbeat_s: float = 15.0
+    """Time without an event after which a stream sends a heartbeat. Proxies close silent
+    connections after 30 to 60 s."""
+    compression_bytes_min: int = KIB
+    """Minimum size of a compressed response."""
     restore_bytes_max: int = 32 * MIB
     """Maximum size of one request of a restore. It is larger than `batch_bytes_max` because the
     record of a context, with the summaries in its window, cannot be split."""
@@ -271,25 +249,15 @@ class HttpLimits:
 class MaintenanceLimits:
     """The thresholds at which changes are stored, and logs are truncated."""
 
-    dirty_bytes_max: int = setting(
-        32 * MIB, group=STORAGE, unit="bytes", low=MIB, high=4 * GIB,
-        reason="maximum size of applied changes that are not yet in the state databases; it limits "
-        "memory use and the replay after a crash",
-    )
-    dirty_age_s_max: float = setting(
-        5.0, group=STORAGE, unit="s", low=0.05, high=300,
-        reason="age at which applied changes are written to the state databases",
-    )
-    shard_log_bytes_max: int = setting(
-        16 * MIB, group=STORAGE, unit="bytes", low=256 * KIB, high=GIB,
-        reason="maximum size of a shard's log in memory; above it the shard is flushed and "
-        "checkpointed, and its log truncated",
-    )
-    node_log_bytes_max: int = setting(
-        64 * MIB, group=STORAGE, unit="bytes", low=MIB, high=16 * GIB,
-        reason="maximum size of the logs of all shards in memory; above it the largest are "
-        "truncated first",
-    )
+    dirty_bytes_max: int = 32 * MIB
+    """Maximum size of applied changes that are not yet in the state databases. It limits memory use
+    and the replay after a crash."""
+    dirty_age_s_max: float = 5.0
+    """Age at which applied changes are written to the state databases."""
+    shard_log_bytes_max: int = 16 * MIB
+    """Size of a shard's log in memory above which the log is truncated."""
+    node_log_bytes_max: int = 64 * MIB
+    """Size of the logs of all shards in memory above which the largest are truncated."""
     flush_bytes: int = 512 << 10
     """Size of one shard's changes at which they are flushed without waiting for their turn. A flush
     of this size holds the event loop for some milliseconds."""
@@ -545,10 +513,8 @@ class Settings:
         reason="named policy of contexts that set none; if not set, the policy with `default: "
         "true`, or else `last_n`",
     )
-    window_items_max: int = setting(
-        10_000, group=CONTEXTS, unit="items", low=10, high=100_000,
-        reason="maximum number of items in a window; it keeps rewrites fast if messages are tiny",
-    )
+    window_items_max: int = 10_000
+    """Maximum number of items in a window. It keeps rewrites fast if messages are tiny."""
     recall_timeout_ms: int = setting(
         1_000, group=CONTEXTS, unit="ms", low=1, high=60_000,
         reason="maximum time that an append waits for the search of its recall; then it succeeds "
@@ -560,39 +526,26 @@ class Settings:
         reason="time without a write after which a context is purged, such as `90d`, unless it or "
         "its policy has a retention. It also applies to existing contexts. If not set, they stay",
     )
-    idempotency_ttl_s: float = setting(
-        86_400.0, group=CONTEXTS, unit="s", low=60, high=2_592_000,
-        reason="time after which an idempotency key is forgotten; one day exceeds the retry period "
-        "of common queues",
-    )
-    idempotency_keys_max: int = setting(
-        4096, group=CONTEXTS, unit="keys", low=16, high=65_536,
-        reason="maximum number of idempotency keys remembered for each context; the newest are "
-        "kept",
-    )
+    idempotency_ttl_s: float = 86_400.0
+    """Time after which an idempotency key is forgotten. One day exceeds the retry period of common
+    queues."""
+    idempotency_keys_max: int = 4096
+    """Maximum number of idempotency keys of a context. The newest are kept."""
 
-    stream_lag_messages_max: int = setting(
-        1000, group=STREAMS, unit="messages", low=1, high=1_000_000,
-        reason="maximum number of messages that a client may be behind; above it the client gets a "
-        "`gap` event and continues with the newest message",
-    )
+    stream_lag_messages_max: int = 1000
+    """Number of messages that a client may be behind before it gets a `gap` event."""
 
-    proposal_queue_bytes_max: int = setting(
-        16 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
-        reason="maximum size of the commands of one shard that wait for the log; above it writes "
-        "get 503, which limits latency",
-    )
+    proposal_queue_bytes_max: int = 16 * MIB
+    """Size of one shard's commands that may wait for the log before writes get 503. A node raises
+    it to `batch_bytes_max`."""
     search_index: bool = setting(
         True, group=STORAGE,
         reason="index the words of messages for search and recall; give all nodes the same value; "
         "when it is on again, the node indexes the messages that it has on its disk",
     )
     maintenance: MaintenanceLimits = nested(MaintenanceLimits)
-    wal_bytes_max: int = setting(
-        4 * MIB, group=STORAGE, unit="bytes", low=MIB, high=GIB,
-        reason="size at which the write-ahead file of the Raft log is checkpointed; a larger value "
-        "means fewer checkpoints, but commits wait longer for each",
-    )
+    wal_bytes_max: int = 4 * MIB
+    """WAL size of the Raft log at which it is checkpointed."""
     memory_limit: int | None = setting(
         None, group=STORAGE, unit="bytes", low=256 * MIB, high=1024 * GIB, advanced=False,
         reason="memory that the node may use, from which it sizes its caches; if not set, the "
@@ -621,29 +574,15 @@ class Settings:
     embeddings: EmbeddingOptions = nested(EmbeddingOptions, "embeddings_")
     archive: ArchiverOptions = nested(ArchiverOptions, "archive_")
 
-    counting_threads: int = setting(
-        2, group=PROCESS, unit="threads", low=1, high=64,
-        reason="number of threads that count tokens of large texts; the limit prevents one client "
-        "from using all cores",
-    )
-    switch_interval_s: float = setting(
-        0.0005, group=PROCESS, unit="s", low=0.00001, high=0.1,
-        reason="maximum time that a thread holds the Python interpreter while the event loop waits "
-        "(Python's default is 0.005)",
-    )
+    counting_threads: int = 2
+    """Number of threads that count large texts. The limit keeps one client from using all cores."""
 
     def problems(self) -> list[tuple[str, str]]:
         """The conflicts between settings, as pairs of a setting's name and a description."""
-        found, limits, logs = [], self.limits, self.maintenance
+        found, limits = [], self.limits
         if limits.batch_bytes_max < limits.message_bytes_max:
             sentence = f"must be at least message_bytes_max ({limits.message_bytes_max})"
             found.append(("batch_bytes_max", sentence))
-        if self.proposal_queue_bytes_max < limits.batch_bytes_max:
-            sentence = f"must be at least batch_bytes_max ({limits.batch_bytes_max})"
-            found.append(("proposal_queue_bytes_max", sentence))
-        if logs.node_log_bytes_max < logs.shard_log_bytes_max:
-            sentence = f"must be at least shard_log_bytes_max ({logs.shard_log_bytes_max})"
-            found.append(("node_log_bytes_max", sentence))
         target, trigger = self.default_target_ratio, self.default_trigger_ratio
         if target is not None and trigger is not None and target >= trigger:
             found.append(

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import functools
+import json
 import math
 import os
 import re
@@ -20,7 +21,7 @@ from typing import Any, cast
 import click
 
 from context_node.config.settings import SPECS, Settings
-from context_node.config.specs import ENV_PREFIX, Spec, filled
+from context_node.config.specs import ENV_PREFIX, Spec, filled, with_field
 
 KNOWN_ENV = (
     "CONTEXTSTORE_CONFIG",
@@ -77,6 +78,9 @@ def load_settings(
     `flags` has values by field name; None means not given. `config` is a TOML file. `defaults`
     overrides defaults of the table, for a command that has its own. `env` defaults to the
     environment of the process.
+
+    Only tests give the flag `constants`. Its values, such as `cluster.raft_tick_s=0.05`, change
+    fields that are no settings, and are not validated.
     """
     env = os.environ if env is None else env
     flags = flags or {}
@@ -109,6 +113,9 @@ def load_settings(
             problems.append(f"{origin}: {error}")
     if not problems:
         settings = filled(Settings, values)
+        for constant in cast(tuple[str, ...], flags.get("constants", ())):
+            path, _, text = constant.partition("=")
+            settings = with_field(settings, path, json.loads(text))
         problems = [f"{origins.get(name, name)}: {text}" for name, text in settings.problems()]
         if not problems:
             return Loaded(settings, origins, tuple(warnings))
@@ -284,9 +291,13 @@ def setting_options(
         @functools.wraps(command)
         def collect(*args: Any, config: str | None, **kwargs: Any) -> Any:
             flags = {row.name: kwargs.pop(row.name) for row in shown}
+            flags["constants"] = kwargs.pop("constants")
             return command(*args, flags=flags, config=Path(config) if config else None, **kwargs)
 
-        decorated: Callable[..., Any] = collect
+        for_tests = click.option(
+            "--constant", "constants", multiple=True, hidden=True, help="Only for tests."
+        )
+        decorated: Callable[..., Any] = for_tests(collect)
         for row in reversed(shown):
             default = (defaults or {}).get(row.name, row.default)
             names = f"{row.flag}/--no-{row.flag[2:]}" if row.kind is bool else row.flag

@@ -96,3 +96,10 @@ def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
         elif field.metadata and prefix + field.name in values:
             given[field.name] = values[prefix + field.name]
     return table(**given)
+
+
+def with_field(table: T, path: str, value: object) -> T:
+    """A table with another value of any field. `path` is such as `cluster.raft_tick_s`."""
+    name, _, rest = path.partition(".")
+    new = with_field(getattr(table, name), rest, value) if rest else value
+    return typing.cast(T, dataclasses.replace(typing.cast(Any, table), **{name: new}))

@@ -112,7 +112,7 @@ class Call:
         A large window is ready in pieces. To join them costs as much as to send them. gzip costs
         ten times as much, and on a local network it also takes longer than the bytes that it saves.
         Most HTTP clients ask for it without being told."""
-        if self.limits.compression and _may_be_far(self.request):
+        if _may_be_far(self.request):
             return self.respond(b"".join(pieces))
         size = sum(map(len, pieces))
         self.environment.metrics.bytes_out += size

@@ -136,12 +136,12 @@ class OpenStreams:
             if not is_allowed(slot.identity):
                 slot.stop(KEY_REVOKED, WSCloseCode.POLICY_VIOLATION)
 
-    def _check(self, owner: object, kind: str, setting: str, limit: int) -> None:
+    def _check(self, owner: object, kind: str, limit_name: str, limit: int) -> None:
         if self._counts[owner] >= limit:
             raise RateLimited(
-                f"This {kind} may have {limit} open streams on a node ({setting}); close one.",
+                f"This {kind} may have {limit} open streams on a node; close one.",
                 retry_after_s=RETRY_S,
-                **{setting: limit},
+                **{limit_name: limit},
             )
 
 

@@ -201,8 +201,7 @@ class Middlewares:
                 self._deadlines.end(task)
             limits = environment.limits
             if (
-                limits.compression
-                and type(response) is web.Response
+                type(response) is web.Response
                 and isinstance(body := response.body, bytes)
                 and len(body) >= limits.compression_bytes_min
             ):

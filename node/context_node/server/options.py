@@ -109,8 +109,10 @@ def node_options(settings: Settings, peer_tls: Credentials | None = None) -> Nod
     settings = _within_memory(settings, memory_bytes)
     caches = cache_shares(memory_bytes)
     maintenance = replace(settings.maintenance, hot_bytes_max=caches.contexts)
+    # A write that is larger than the queue would be refused whenever another one waits.
+    queue_bytes = max(settings.proposal_queue_bytes_max, settings.limits.batch_bytes_max)
     return NodeOptions(
-        **vars(replace(settings, maintenance=maintenance)),
+        **vars(replace(settings, maintenance=maintenance, proposal_queue_bytes_max=queue_bytes)),
         bucket=_file_bucket(settings),
         peer_tls=peer_tls,
         memory_bytes=memory_bytes,

@@ -66,6 +66,9 @@ from context_node.tokens.counting import CACHE, load
 
 logger = logging.getLogger("contextstore.process")
 
+SWITCH_INTERVAL_S = 0.0005
+"""Maximum time that a thread holds the interpreter while the event loop waits. Python's default is
+ten times as long."""
 AFTER_CORRUPTION = (
     "The files are kept. Restore a backup, or make one of what is intact with `contextstore backup"
     " create DESTINATION --from-data-dir DIR`."
@@ -123,7 +126,7 @@ class Shutdown:
 def run_process(settings: Settings, *, warnings: Iterable[str] = (), is_dev: bool) -> int:
     """Run a node until a signal or a fatal error. Returns the exit code. Raises CannotStart."""
     configure_logging(settings.log_format, settings.log_level)
-    sys.setswitchinterval(settings.switch_interval_s)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     tune_allocator(settings.memory_limit or memory_limit())
     if settings.archive.tail_keep is not None and not settings.archive.is_on:
         unused = "archive_tail_keep has no effect without an archive; set archive_postgres_file"

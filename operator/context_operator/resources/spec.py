@@ -188,7 +188,6 @@ class Limits(_SpecPart, frozen=True, rename="camel", kw_only=True):
     parts_max: int | None = None
     streams_max: int | None = None
     key_streams_max: int | None = None
-    ticket_streams_max: int | None = None
     in_flight_bytes_max: int | None = None
     connections_max: int | None = None
 

@@ -38,13 +38,12 @@ FULL_CHECK_EVERY = 25
 """Number of kills between two checks of all histories."""
 
 # With these small limits, flushes, checkpoints and truncations run almost all the time.
-SETTINGS = {
-    "CONTEXTSTORE_DIRTY_AGE_S_MAX": "0.05",
-    "CONTEXTSTORE_SHARD_LOG_BYTES_MAX": str(256 << 10),
-    "CONTEXTSTORE_NODE_LOG_BYTES_MAX": str(1 << 20),
-    "CONTEXTSTORE_WAL_BYTES_MAX": str(1 << 20),
-    "CONTEXTSTORE_DRAIN_S": "0",
-}
+SETTINGS = (
+    "--constant=maintenance.dirty_age_s_max=0.05",
+    f"--constant=maintenance.shard_log_bytes_max={256 << 10}",
+    f"--constant=maintenance.node_log_bytes_max={1 << 20}",
+    f"--constant=wal_bytes_max={1 << 20}",
+)
 
 Json = dict[str, Any]
 
@@ -158,11 +157,11 @@ class CrashRun:
         port = self._url.rpartition(":")[2]
         self._process = await asyncio.create_subprocess_exec(
             *COMMAND,
-            *("dev", "--port", port, "--data-dir", str(self._data_dir)),
+            *("dev", "--port", port, "--data-dir", str(self._data_dir), *SETTINGS),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=self._log,
             stderr=self._log,
-            env=clean_environment(**SETTINGS),
+            env=clean_environment(),
         )
 
     async def _start(self, http: aiohttp.ClientSession) -> None:

@@ -99,7 +99,7 @@ class LargestRun(ClusterRun):
             machine.environment["CONTEXTSTORE_API_KEYS"] = f"{KEY}=read+write+admin,{OTHER_KEY}"
             machine.settings += ["--election-ticks", "100", "--slow-disk-s", "0"]
             log_bytes = options.maintenance.shard_log_bytes_max
-            machine.settings += ["--shard-log-bytes-max", str(log_bytes)]
+            machine.settings += [f"--constant=maintenance.shard_log_bytes_max={log_bytes}"]
 
     def cases(self, names: Sequence[str] = ()) -> list[Case]:
         """The cases with these names, by default all. A name is a route, ROUTE:FORM, or :STATE."""

@@ -80,15 +80,13 @@ class Machine:
             str(self.port),
             "--shards",
             str(SHARDS),
-            "--shard-log-bytes-max",
-            "256KiB",
+            f"--constant=maintenance.shard_log_bytes_max={256 << 10}",
         ]
         if not is_dev:
             words += [
                 "--peer-port",
                 str(self.peer_port),
-                "--raft-tick-s",
-                str(TICK_S),
+                f"--constant=cluster.raft_tick_s={TICK_S}",
                 "--drain-s",
                 "0",
             ]

@@ -6,7 +6,7 @@ import urllib.error
 import urllib.request
 from typing import Any
 
-FAST = ("--raft-tick-s", "0.05", "--shards", "4", "--drain-s", "0")
+FAST = ("--constant=cluster.raft_tick_s=0.05", "--shards", "4", "--drain-s", "0")
 
 
 def call(

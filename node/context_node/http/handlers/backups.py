@@ -24,7 +24,7 @@ BODY_BYTES_MAX = 64 * 1024
 RESTORE = "/v1/cluster/restore"
 BACKUP_CHARACTERS_MAX = 512
 ID_BYTES_MAX = 4096
-"""The other cluster may have had a higher `id_bytes_max`."""
+"""Only a bound: the cluster that made the backup has checked its ids."""
 
 Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
