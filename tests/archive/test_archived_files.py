@@ -63,12 +63,12 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
             message = {"role": "user", "content": [image]}
             await api.call("POST", "/v1/contexts/photo/messages?create=true", {"message": message})
             await old.archived()
-            code, said = await command(dsn, api.server.url, "verify-archive")
+            code, said = await command(dsn, api.server.url, "archive", "verify")
         assert code == 0, said
 
         new = await life(tmp_path / "new", shards=2).start()
         async with http_api(new.service) as api:
-            code, said = await command(dsn, api.server.url, "restore", "--from-postgres")
+            code, said = await command(dsn, api.server.url, "archive", "restore")
             assert code == 0, said
             assert PHOTO.encode() in (await api.get("/v1/contexts/photo/context")).body
         await new.service.writes.purge_context("photo")
@@ -79,5 +79,5 @@ async def archive_and_restore(tmp_path: Path, dsn: str) -> None:
 
         await asyncio.to_thread(query, dsn, DAMAGE)
         async with http_api(old.service) as api:
-            code, said = await command(dsn, api.server.url, "verify-archive")
+            code, said = await command(dsn, api.server.url, "archive", "verify")
         assert code == 1 and "the file" in said, said

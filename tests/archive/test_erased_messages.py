@@ -215,7 +215,7 @@ def test_h8_the_marker_of_an_erased_message_is_nowhere(
         assert await routes_with_marker(api, names[:1]) == set()
         manifest = await back_up(served.service, destination)
         assert marker not in await backup_texts(destination, manifest)
-        await command(own.dsn, api, "verify-archive")
+        await command(own.dsn, api, "archive", "verify")
 
     async def with_stack() -> None:
         async with AsyncExitStack() as stack:
@@ -254,7 +254,7 @@ def test_h8_restored_forks_with_rows_of_their_own_lose_the_message_too(
                     if number % 2:
                         await restore(new.service, destination, manifest)
                     else:
-                        await command(dsn, api, "restore", "--from-postgres")
+                        await command(dsn, api, "archive", "restore")
                     if erased_before:
                         assert await exports(api, names) == await exports(old_api, names)
                     else:

@@ -76,7 +76,7 @@ def test_w7_messages_are_equal_on_followers_after_restarts_and_from_the_archive(
         check(nodes[2])
 
     with running_node(tmp_path / "restored", *QUICK) as node:
-        words = ("restore", "--from-postgres", "--quiet", "--url", node.url)
+        words = ("archive", "restore", "--quiet", "--url", node.url)
         done = run_command(*words, timeout_s=300, **archive)
         assert done.returncode == 0, (done.stdout, done.stderr)
         check(node)

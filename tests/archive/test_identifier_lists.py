@@ -67,7 +67,7 @@ def test_b3_h8_lists_and_compressed_results_are_restored_and_erased(
                     if source == "backup":
                         await restore(new.service, destination, manifest)
                     else:
-                        words = "restore", "--from-postgres", "--url", api.server.url
+                        words = "archive", "restore", "--url", api.server.url
                         done = await asyncio.to_thread(
                             run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
                         )

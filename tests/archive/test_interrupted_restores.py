@@ -1,4 +1,4 @@
-"""`contextstore restore` while processes are killed."""
+"""`contextstore archive restore` while processes are killed."""
 
 import signal
 import subprocess
@@ -24,7 +24,7 @@ from support.nodes.contextstore_process import (
     running_node,
 )
 
-RESTORE = ("restore", "--from-postgres", "--quiet")
+RESTORE = ("archive", "restore", "--quiet")
 
 
 @pytest.fixture

@@ -104,11 +104,11 @@ def test_an_archive_is_verified_and_restored_through_a_pooler(
     with running_node(tmp_path / "old", *QUICK, **archive) as old:
         fill(old, talks=4)
         wait_archived(old, dsn)
-        done = run_command("verify-archive", "--quiet", "--url", old.url, **archive)
+        done = run_command("archive", "verify", "--quiet", "--url", old.url, **archive)
         assert done.returncode == 0, (done.stdout, done.stderr)
         before = {name: shown(old, name) for name in context_ids(old)}
     with running_node(tmp_path / "new", *QUICK) as new:
-        done = run_command("restore", "--from-postgres", "--quiet", "--url", new.url, **archive)
+        done = run_command("archive", "restore", "--quiet", "--url", new.url, **archive)
         assert done.returncode == 0, (done.stdout, done.stderr)
         assert {name: shown(new, name) for name in context_ids(new)} == before
     assert asyncio.run(kept_by_sessions(pooled)) == set()

@@ -55,7 +55,7 @@ def test_h8_a_trimmed_message_is_recalled_restored_and_erased_with_its_block(
                     if way == "backup":
                         await restore(new.service, destination, manifest)
                     else:
-                        words = "restore", "--from-postgres", "--url", api.server.url
+                        words = "archive", "restore", "--url", api.server.url
                         await asyncio.to_thread(
                             run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
                         )

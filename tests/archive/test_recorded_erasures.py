@@ -63,7 +63,7 @@ def test_b4_both_restores_repeat_the_erasures_that_the_archive_has_recorded(
         check_erased(new)
     with running_node(tmp_path / "from-archive", "--shards", "2") as new:
         for more in ((), ("--resume", "--erasures-from", backups)):
-            done = run_command("restore", "--from-postgres", "--url", new.url, *more, **archive)
+            done = run_command("archive", "restore", "--url", new.url, *more, **archive)
             assert done.returncode == 0, done.stderr
             assert b"2 contexts and 2 messages stay erased" in done.stdout
             check_erased(new)

@@ -1,4 +1,4 @@
-"""`contextstore restore` brings a lost cluster back exactly from its archive."""
+"""`contextstore archive restore` brings a lost cluster back exactly from its archive."""
 
 import re
 import subprocess
@@ -32,7 +32,7 @@ from support.nodes.contextstore_process import (
     running_node,
 )
 
-RESTORE = ("restore", "--from-postgres", "--quiet")
+RESTORE = ("archive", "restore", "--quiet")
 
 
 def restore(node: RunningNode, dsn: str, *more: str) -> "subprocess.CompletedProcess[bytes]":
@@ -314,9 +314,6 @@ def test_a_restore_that_cannot_start_says_why(
     file.write_text(lost.dsn.replace("/lost?", "/nowhere?"))
     nowhere = run_command(*RESTORE, "--url", node.url, "--archive-postgres-file", str(file))
     assert nowhere.returncode == 2
-    assert (
-        run_command("restore", "--url", node.url, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn).returncode == 2
-    )
     for done in (wrong, missing, nowhere):
         assert b"wrong@" not in done.stderr + done.stdout
         assert b"a%20password" not in done.stderr + done.stdout

@@ -122,7 +122,7 @@ def test_a_node_warns_once_about_an_unchecked_certificate(tmp_path: Path) -> Non
 def test_commands_report_a_wrong_uri_without_a_traceback(tmp_path: Path) -> None:
     file = tmp_path / "uri"
     file.write_text("postgresql://user:pass#secret@127.0.0.1:1/db")
-    for words in (("verify-archive",), ("restore", "--from-postgres")):
+    for words in (("archive", "verify"), ("archive", "restore")):
         done = run_command(
             *words, "--archive-postgres-file", str(file), "--url", "http://127.0.0.1:1"
         )

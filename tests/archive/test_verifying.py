@@ -1,4 +1,4 @@
-"""`contextstore verify-archive` finds, classifies and names every difference."""
+"""`contextstore archive verify` finds, classifies and names every difference."""
 
 import subprocess
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from support.nodes.contextstore_process import RunningNode, run_command, running
 
 def verify(node: RunningNode, dsn: str, *more: str) -> "subprocess.CompletedProcess[bytes]":
     return run_command(
-        "verify-archive", "--quiet", "--url", node.url, *more, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
+        "archive", "verify", "--quiet", "--url", node.url, *more, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
     )
 
 
@@ -196,7 +196,7 @@ def test_a_comparison_that_cannot_start_says_why(node: RunningNode, dsn: str) ->
     assert b"password authentication failed" in wrong.stderr
     assert (
         run_command(
-            "verify-archive", "--url", "http://127.0.0.1:1", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
+            "archive", "verify", "--url", "http://127.0.0.1:1", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
         ).returncode
         == 2
     )

@@ -43,7 +43,7 @@ async def test_trimmed_messages_are_found_without_the_archive_and_after_a_restor
 
         new = await life(tmp_path / "new").start()
         async with http_api(new.service) as api:
-            words = "restore", "--from-postgres", "--url", api.server.url
+            words = "archive", "restore", "--url", api.server.url
             await asyncio.to_thread(run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=own.dsn)
         await new.flush_all()
         assert await new.service.searches.search("chat", "zebraquokka locker", 10) == before

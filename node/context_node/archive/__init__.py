@@ -5,7 +5,7 @@
     messages = await postgres.read("chat-1", incarnation, 1, 100, bytes_max=4 << 20)
 
 `archiver` decides when each shard is copied, and `copier` copies one batch. `cold` reads trimmed
-messages for clients; `reader` reads a whole archive for `contextstore restore` and
-`verify-archive`. `postgres` runs the queries of `schema`. Every failure of Postgres is an
+messages for clients; `reader` reads a whole archive for `contextstore archive restore` and
+`archive verify`. `postgres` runs the queries of `schema`. Every failure of Postgres is an
 `ArchiveError`, whose `cause` is one word.
 """

@@ -1,4 +1,4 @@
-"""Reads a whole archive, for `contextstore restore` and `verify-archive`.
+"""Reads a whole archive, for `contextstore archive restore` and `archive verify`.
 
 Memory is bounded, whatever the size of the archive. The list of contexts is a snapshot, ordered by
 the bytes of their ids.

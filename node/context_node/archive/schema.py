@@ -397,8 +397,8 @@ READ: Final = """
 """
 READ_DESCENDING: Final = READ.replace("ASC", "DESC")
 
-# Queries of `contextstore restore` and `verify-archive`. Ids are ordered by their bytes, as in the
-# nodes, whatever the collation of the database. Large records are read one by one.
+# Queries of `contextstore archive restore` and `archive verify`. Ids are ordered by their bytes, as
+# in the nodes, whatever the collation of the database. Large records are read one by one.
 HELD: Final = "SELECT to_regclass($1) IS NOT NULL"
 TOTALS: Final = """
     SELECT count(*), coalesce(sum(archived_seq), 0)::bigint FROM {schema}.contexts

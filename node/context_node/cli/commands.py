@@ -62,10 +62,9 @@ COMMANDS = (
     LazyCommand("window", "reading:window_command", "Show what the model gets."),
     LazyCommand("backup", "backup.commands:backup", "Back up a running cluster, and restore it."),
     LazyCommand(
-        "restore", "archive.commands:restore_command", "Restore a cluster from its archive."
-    ),
-    LazyCommand(
-        "verify-archive", "archive.commands:verify_command", "Compare a cluster with its archive."
+        "archive",
+        "archive.commands:archive_group",
+        "Restore from the Postgres archive, or verify it.",
     ),
     LazyCommand("audit", "privacy:audit_command", "List erasures and administrative calls."),
     LazyCommand("keys", "keys:keys", "Create, list and revoke the API keys of a node."),

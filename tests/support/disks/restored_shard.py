@@ -1,4 +1,4 @@
-"""Restores the contexts of one shard into another, with the commands that `contextstore restore`
+"""Restores the contexts of one shard into another, with the commands that `archive restore`
 sends, but without Postgres."""
 
 from collections.abc import Sequence

@@ -89,7 +89,7 @@ class ChatRun(ClusterRun):
                     await machine.kill()
             report.retries = api.retries
             report.done = sum((user.done for user in self._users), Counter())
-            await self._restore("archive", "restore", "--from-postgres")
+            await self._restore("archive", "archive", "restore")
             await self._restore("backup", "backup", "restore", backups, "--name", "before")
         return report
 
@@ -114,12 +114,12 @@ class ChatRun(ClusterRun):
         await self._settled()
 
     async def _archived(self, api: Api) -> None:
-        """Wait until the archive has everything, as `verify-archive` judges it."""
+        """Wait until the archive has everything, as `archive verify` judges it."""
         until = time.monotonic() + DEADLINE_S
         while True:
             try:
                 url = self.machines[0].url
-                return await _run("verify-archive", "--strict", "--url", url, **self._archive)
+                return await _run("archive", "verify", "--strict", "--url", url, **self._archive)
             except AssertionError:
                 if time.monotonic() > until:
                     raise

@@ -1,1 +1,1 @@
-"""`contextstore restore` and `contextstore verify-archive`."""
+"""`contextstore archive restore` and `contextstore archive verify`."""

@@ -1,4 +1,4 @@
-"""The commands `restore` and `verify-archive`: their options, help and summaries."""
+"""The commands `archive restore` and `archive verify`: their options, help and summaries."""
 
 import os
 import time
@@ -83,13 +83,16 @@ no_erasures_option = click.option(
 )
 
 
-@click.command("restore")
-@click.option(
-    "--from-postgres",
-    is_flag=True,
-    required=True,
-    help="Restore from the archive in Postgres. For backups, see `contextstore backup`.",
-)
+@click.group("archive")
+def archive_group() -> None:
+    """Restore a cluster from its archive in Postgres, or compare the two.
+
+    A node writes the archive if it runs with --archive-postgres-file. For backups in a folder or in
+    object storage, see `contextstore backup`.
+    """
+
+
+@archive_group.command("restore", short_help="Restore a lost cluster from its archive.")
 @archive_options
 @node_options
 @click.option(
@@ -110,7 +113,6 @@ no_erasures_option = click.option(
 @quiet_option
 @interruptible("Stopped. Run the same command with --resume to continue.")
 async def restore_command(
-    from_postgres: bool,
     archive_postgres_file: Path | None,
     archive_schema: str,
     url: str,
@@ -139,8 +141,8 @@ async def restore_command(
     Examples:
 
     \b
-        contextstore restore --from-postgres --archive-postgres-file uri --archive-schema before
-        contextstore restore --from-postgres --url http://node:4000 --resume
+        contextstore archive restore --archive-postgres-file uri --archive-schema before
+        contextstore archive restore --url http://node:4000 --resume
     """
     started = time.monotonic()
     async with (
@@ -216,7 +218,7 @@ def _print_restored(report: RestoreReport, seconds: float) -> None:
         )
 
 
-@click.command("verify-archive")
+@archive_group.command("verify")
 @archive_options
 @node_options
 @click.option(
@@ -260,8 +262,8 @@ async def verify_command(
     Examples:
 
     \b
-        contextstore verify-archive --archive-postgres-file /etc/contextstore/archive-uri
-        contextstore verify-archive --url http://node:4000 --context-prefix user-42:
+        contextstore archive verify --archive-postgres-file /etc/contextstore/archive-uri
+        contextstore archive verify --url http://node:4000 --context-prefix user-42:
     """
     started = time.monotonic()
     async with (

@@ -1,4 +1,4 @@
-"""`contextstore restore`: restores the contexts of an archive into an empty cluster.
+"""`contextstore archive restore`: restores the contexts of an archive into an empty cluster.
 
 A restore is safe to repeat. It restores named policies first, and then loads each context as a fork
 is loaded: its rows in parts, and its record last. The cluster validates all data.

@@ -1,4 +1,4 @@
-"""Compares a cluster with its archive, for `contextstore verify-archive` and after a restore.
+"""Compares a cluster with its archive, for `contextstore archive verify` and after a restore.
 
 Both lists of contexts are ordered by id and read in parallel, with at most `concurrency` contexts
 in progress. Messages that are not archived yet are reported separately from missing ones.
@@ -81,7 +81,7 @@ class VerifyReport:
 
 
 class Verifier:
-    """One run of `verify-archive`."""
+    """One run of `archive verify`."""
 
     def __init__(
         self,

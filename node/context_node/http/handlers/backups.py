@@ -79,7 +79,7 @@ async def get_restore(call: Call) -> ClusterRestore:
 
 @restore_routes.add("PUT", RESTORE, ADMIN)
 async def begin_restore(call: Call, body: tuple[str, list[PolicyRecord], bool]) -> ClusterRestore:
-    """Begin a restore (only for `contextstore backup restore` and `contextstore restore`).
+    """Begin a restore (only for `contextstore backup restore` and `contextstore archive restore`).
 
     The binary format of the body changes with the command. May be repeated."""
     backup, policies, is_backup = body
@@ -143,7 +143,7 @@ async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> 
 async def restore_context(
     call: Call, context_id: str, body: tuple[LoadPart, Completion | None]
 ) -> None:
-    """Restore part of an archived context (only for `contextstore restore`).
+    """Restore part of an archived context (only for `contextstore archive restore`).
 
     The binary format of the body changes with the command. Parts may be repeated. The context
     exists once its last part has arrived."""
