@@ -50,6 +50,14 @@ def test_every_command_has_help_with_an_example(
         assert "xample" in result.output
 
 
+def test_the_help_of_dev_has_only_what_a_single_node_needs() -> None:
+    of_dev, of_serve = run("dev", "--help").output, run("serve", "--help").output
+    assert "--default-model" in of_dev
+    for flag in ("--join", "--tls-cert-file", "--archive-postgres-file"):
+        assert flag in of_serve and flag not in of_dev
+    assert "needs the cluster secret" in run("dev", "--join", "other:4001").output
+
+
 def test_help_lists_the_commands_and_version_prints_the_versions() -> None:
     result = run("--help")
     assert result.exit_code == 0

@@ -28,6 +28,11 @@ from context_node.server.exits import CannotStart
 ENTRY_POINT_GROUP = "contextstore.commands"
 
 DEV_DEFAULTS = {"log_format": "console", "drain_s": 0.0}
+DEV_LISTED = (
+    *("host", "port", "data_dir", "api_keys_file", "default_model", "default_token_budget"),
+    *("compactor_keys_dir", "embeddings_model", "log_level"),
+)
+"""The settings in `dev --help`."""
 
 
 class LazyCommand(NamedTuple):
@@ -147,7 +152,7 @@ def main() -> None:
 
 @click.command("dev")
 @click.option("--upstream", metavar="URL", help="Also run a gateway for this model server.")
-@setting_options(defaults=DEV_DEFAULTS)
+@setting_options(defaults=DEV_DEFAULTS, listed=DEV_LISTED)
 def dev(flags: dict[str, object], config: Path | None, upstream: str | None) -> None:
     """Run one node on this machine, for development.
 
@@ -164,7 +169,7 @@ def dev(flags: dict[str, object], config: Path | None, upstream: str | None) -> 
         contextstore dev --default-token-budget 4000
         CONTEXTSTORE_PORT=4100 contextstore dev
 
-    More settings are available as flags: see docs/reference/settings.md.
+    It also takes all other settings of `serve`: see docs/reference/settings.md.
     """
     run_node(flags, config, DEV_DEFAULTS, is_dev=True, upstream=upstream)
 

@@ -13,7 +13,7 @@ import math
 import os
 import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
@@ -277,10 +277,10 @@ def value_text(row: Spec, value: object) -> str:
 
 
 def setting_options(
-    defaults: Mapping[str, object] | None = None,
+    defaults: Mapping[str, object] | None = None, *, listed: Collection[str] | None = None
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """A decorator that adds `--config` and an option for each setting to a click command. Secrets
-    get no option.
+    get no option. `--help` has the settings that are `listed`; by default those not `advanced`.
 
     The command receives `flags` and `config`, the arguments of `load_settings`, which converts all
     values, so that every source has the same validation.
@@ -308,8 +308,9 @@ def setting_options(
             extra: dict[str, Any] = (
                 {} if row.kind is bool else {"metavar": row.kind.__name__.upper()}
             )
+            is_hidden = row.advanced if listed is None else row.name not in listed
             decorated = click.option(
-                names, row.name, default=None, help=text, hidden=row.advanced, **extra
+                names, row.name, default=None, help=text, hidden=is_hidden, **extra
             )(decorated)
         return click.option(
             "--config",
