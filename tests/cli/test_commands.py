@@ -58,6 +58,11 @@ def test_the_help_of_dev_has_only_what_a_single_node_needs() -> None:
     assert "needs the cluster secret" in run("dev", "--join", "other:4001").output
 
 
+def test_help_names_the_values_that_an_option_takes() -> None:
+    assert "--log-format [json|console]" in run("serve", "--help").output
+    assert "0 is not in the range" in run("show", "chat", "--last", "0").output
+
+
 def test_help_lists_the_commands_and_version_prints_the_versions() -> None:
     result = run("--help")
     assert result.exit_code == 0

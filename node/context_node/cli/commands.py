@@ -145,8 +145,8 @@ def main() -> None:
         contextstore import chats.jsonl.gz    import conversations
         contextstore COMMAND --help           show the help of a command, with examples
 
-    \b
-    Exit codes: 0 success; 1 failure while running; 2 could not start, or invalid arguments.
+    Exit codes: 0 success; 1 failure while running; 2 could not start, or invalid arguments; 130
+    stopped by Ctrl-C.
     """
 
 
@@ -158,7 +158,8 @@ def dev(flags: dict[str, object], config: Path | None, upstream: str | None) -> 
 
     It needs no other service and, on a loopback address, no API key. The data is in one directory.
     It stores data as safely as `serve`; only the log format and the shutdown are different. Ctrl-C
-    stops it. The options of a gateway are variables here, such as CONTEXTSTORE_GATEWAY_PORT.
+    stops it. With --upstream, give the gateway's options as environment variables, such as
+    CONTEXTSTORE_GATEWAY_PORT.
 
     Examples:
 

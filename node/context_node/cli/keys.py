@@ -83,7 +83,8 @@ def keys() -> None:
 @click.option(
     "--storage-bytes",
     metavar="SIZE",
-    help="The key can add no data once the contexts with its prefix have this size, such as 10GiB.",
+    help="The key can add no data once the contexts with its prefix have this size, such as 10GiB."
+    " Without --prefix, all contexts count.",
 )
 @file_option
 def create(

@@ -146,7 +146,7 @@ def _show_ids(receipt: Receipt, *, err: bool) -> None:
 @click.argument("context_id", metavar="ID")
 @click.argument("seq", type=click.IntRange(1))
 @node_options
-@click.option("--yes", is_flag=True, help="Do not show the message and ask for confirmation.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def erase_message_command(context_id: str, seq: int, url: str, key: str | None, yes: bool) -> None:
     """Erase message SEQ of a context for good, also in summaries, forks and the archive.
 

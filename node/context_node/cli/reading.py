@@ -6,7 +6,7 @@ Messages are untrusted, so their control characters are shown and never reach th
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from itertools import chain
 from typing import Any
@@ -74,14 +74,11 @@ SEEN = frozenset({"here", "shortened", "cleared", "partial"})
 unfolded = click.option(
     "--full", is_flag=True, help="Show tool calls, their results and reasoning completely."
 )
-last = click.option(
-    "--last",
-    type=click.IntRange(0, PAGE),
-    default=20,
-    show_default=True,
-    metavar="N",
-    help="Number of messages to begin with.",
-)
+
+
+def last_option(least: int, help: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    kind = click.IntRange(least, PAGE)
+    return click.option("--last", type=kind, default=20, show_default=True, metavar="N", help=help)
 
 
 @click.command("list")
@@ -116,7 +113,12 @@ async def list_command(
 @click.command("search")
 @click.argument("words", metavar="WORDS", nargs=-1, required=True)
 @with_client
-@click.option("--in", "context_id", metavar="ID", help="Search only this conversation.")
+@click.option(
+    "--in",
+    "context_id",
+    metavar="ID",
+    help="Search only this conversation. Not with --prefix or --where.",
+)
 @click.option("--prefix", metavar="TEXT", help="Only contexts whose id starts with this.")
 @where_option()
 @click.option("--all-branches", is_flag=True, help="With --in: also the branches that were left.")
@@ -164,7 +166,7 @@ async def search_command(
 @click.command("show")
 @click.argument("context_id", metavar="ID")
 @with_client
-@last
+@last_option(1, "Number of messages to show.")
 @click.option("--all", "is_all", is_flag=True, help="Show the whole conversation.")
 @click.option(
     "--through",
@@ -185,7 +187,7 @@ async def show_command(
         contextstore show chat-1 --all --full | less -R
     """
     path = context_path(context_id)
-    first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={max(1, last)}"
+    first = f"/messages?after_seq=0&limit={PAGE}" if is_all else f"/tail?limit={last}"
     options = "&media=reference" + ("" if through is None else f"&through={through}")
     page = await client.request("GET", path + first + options)
     if page["previous"]:
@@ -205,7 +207,7 @@ async def show_command(
 @click.command("tail")
 @click.argument("context_id", metavar="ID")
 @with_client
-@last
+@last_option(0, "Number of earlier messages to begin with.")
 @unfolded
 async def tail_command(client: AsyncStore, context_id: str, last: int, full: bool) -> None:
     """Follow a conversation live. It may begin later. Ctrl-C ends the command.

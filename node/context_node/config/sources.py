@@ -305,9 +305,7 @@ def setting_options(
                 f"{row.reason} [{row.unit + '; ' if row.unit else ''}default:"
                 f" {value_text(row, default)}]"
             )
-            extra: dict[str, Any] = (
-                {} if row.kind is bool else {"metavar": row.kind.__name__.upper()}
-            )
+            extra: dict[str, Any] = {} if row.kind is bool else {"metavar": metavar(row)}
             is_hidden = row.advanced if listed is None else row.name not in listed
             decorated = click.option(
                 names, row.name, default=None, help=text, hidden=is_hidden, **extra
@@ -321,3 +319,12 @@ def setting_options(
         )(decorated)
 
     return decorate
+
+
+def metavar(row: Spec) -> str:
+    """What stands for the value of an option in `--help`."""
+    if row.choices:
+        return f"[{'|'.join(row.choices)}]"
+    if row.unit == "bytes":
+        return "SIZE"
+    return {int: "N", float: "NUMBER", str: "TEXT", Path: "PATH", tuple: "LIST"}[row.kind]
