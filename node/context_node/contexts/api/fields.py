@@ -111,7 +111,6 @@ Base = Annotated[
 ]
 
 WINDOW = {"$ref": "#/components/schemas/WindowResponse"}
-"""The JSON of a window. A handler sends it as an object."""
 ANY_WINDOW = {"anyOf": [WINDOW, {"$ref": "#/components/schemas/FormattedWindow"}]}
 
 
