@@ -1,11 +1,12 @@
-"""`make bench NAME=notes DATA="FILE CHECKOUT"`: how often a window has the key sentences for a
+"""`make bench NAME=recall ARGS=notes DATA=PATH`: how often a window has the key sentences for a
 question. That is evidence in the window, not the accuracy of answers.
 
-FILE is locomo10.json of github.com/snap-research/locomo. A key sentence is that of an evidence
+PATH is locomo10.json of github.com/snap-research/locomo. A key sentence is that of an evidence
 message which has most words of the question and its answer.
 
-CHECKOUT is github.com/amazon-science/PrefEval. Each chat has 100,000 tokens of its conversations,
-with one stated preference of each topic at a random turn. The key sentence is the preference.
+Or PATH is a checkout of github.com/amazon-science/PrefEval. Each chat has 100,000 tokens of its
+conversations, with one stated preference of each topic at a random turn. The key sentence is the
+preference.
 """
 
 import argparse
@@ -39,7 +40,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("data", type=Path, nargs="+", help="make passes DATA")
+    parser.add_argument("--data", type=Path, nargs="+", required=True, help="make passes DATA")
     parser.add_argument("--budget", type=int, default=8_000)
     parser.add_argument("--questions", type=int, default=600, help="size of the sample")
     options = parser.parse_args()

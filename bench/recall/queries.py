@@ -1,4 +1,4 @@
-"""`make bench NAME=queries DATA=CHECKOUT`: how often five results include a right one.
+"""`make bench NAME=recall ARGS=queries DATA=CHECKOUT`: how often five results include a right one.
 
 CHECKOUT is github.com/google-deepmind/xquad. Each sentence of a language is a message of one
 context, and the right one for a question has its answer.
@@ -51,7 +51,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("data", type=Path, help="make passes DATA")
+    parser.add_argument("--data", type=Path, required=True, help="make passes DATA")
     parser.add_argument("--languages", nargs="*", default=LANGUAGES)
     parser.add_argument("--code", type=Path, nargs="+", default=[ROOT / "clients", ROOT / "docs"])
     options = parser.parse_args()

@@ -1,7 +1,7 @@
 """Compares the store's token counts with those of the original tokenizers.
 
 The texts are in ten languages, Python and JSON (tests/tokens/texts.toml), and the conversations of
-`--conversations`. The first run installs the tokenizers into build/.
+DATA. The first run installs the tokenizers into build/.
 
     make bench NAME=tokens ARGS=--record     # also renews tests/tokens/real_counts.json
 """
@@ -91,9 +91,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--record", action="store_true", help="renew the counts that tests use")
-    parser.add_argument(
-        "--conversations", type=Path, default=ROOT / "bench/sample_conversations.jsonl"
-    )
+    parser.add_argument("--data", type=Path, default=ROOT / "bench/sample_conversations.jsonl")
     options = parser.parse_args()
     install()
     texts = tomllib.loads(TEXTS.read_text("utf-8"))
@@ -104,7 +102,7 @@ def main() -> None:
         }
         RECORDED.write_text(json.dumps(table, indent=1) + "\n", "utf-8")
     groups = {name: [text] for name, text in texts.items()}
-    groups |= conversation_texts(options.conversations)
+    groups |= conversation_texts(options.data)
     real = real_counts([text for group in groups.values() for text in group])
     print(f"{'store / original':16}" + "".join(f"{family:>14}" for family in MODELS))
     lowest = dict.fromkeys(MODELS, 9.9)

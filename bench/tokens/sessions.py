@@ -1,6 +1,6 @@
 """Compares the store's counts with Claude's bills in two real coding sessions.
 
-    make bench NAME=sessions DATA=PATH
+    make bench NAME=tokens ARGS=sessions DATA=PATH
 
 PATH is a checkout of the GitHub repository badlogic/pi-mono; the figures in the docs are from its
 commit 83378aad. The sessions lack their system prompt and tools, so each step is compared: what was
@@ -59,7 +59,7 @@ _KNOWN = ("text", "toolCall")
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("data", type=Path)
+    parser.add_argument("--data", type=Path, required=True, help="make passes DATA")
     paths = sorted(
         (parser.parse_args().data / "packages/coding-agent/test/fixtures").glob("*.jsonl")
     )

@@ -38,7 +38,9 @@ FAULTS = ("task lost", "over budget", "below half")
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--data", type=Path, help="a folder with *.traj.json")
     parser.add_argument("--runs", type=int, default=100, help="evenly spread over all")
     parser.add_argument("--budgets", type=int, nargs="+", default=(8_000, 32_000))

@@ -1,4 +1,4 @@
-"""`make bench NAME=identifiers`: what the list of identifiers and compression do for an agent.
+"""`make bench NAME=agents ARGS=identifiers`: what the list of identifiers and compression gain.
 
 Replays conversations in OpenAI's format through the state machine, with the token counts of a node.
 A step is a message of the model with tool calls. It counts if a string among its arguments stands
@@ -74,7 +74,9 @@ class Score(NamedTuple):
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--data", type=Path, help="JSON Lines with `messages`, or coding runs")
     parser.add_argument("--budgets", type=int, nargs="+")
     parser.add_argument(

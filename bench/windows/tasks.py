@@ -1,7 +1,7 @@
-"""`make bench NAME=tasks DATA=PATH`: replays two long sessions of a person under `agent`.
+"""`make bench NAME=agents ARGS=tasks DATA=PATH`: replays two long sessions under `agent`.
 
 PATH is a checkout of https://github.com/badlogic/pi-mono; the figures in the docs are from its
-commit 83378aad. The person gives many tasks, interrupts, and says "continue". The messages go
+commit 83378aad. A person gives many tasks, interrupts, and says "continue". The messages go
 through the state machine, with the token counts of a node, and the window is checked before each
 message of the model. Exits with 1 if a window has one of the faults in the table.
 """
@@ -40,8 +40,10 @@ Cached: the share of the sent tokens that the call before began with."""
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
-    parser.add_argument("data", type=Path)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--data", type=Path, required=True, help="make passes DATA")
     parser.add_argument("--budgets", type=int, nargs="+", default=(32_000, 100_000))
     arguments = parser.parse_args()
     folder = arguments.data.expanduser() / "packages/coding-agent/test/fixtures"

@@ -99,7 +99,7 @@ def test_estimates_for_claude_are_near_its_counts(model: str) -> None:
 
 
 def test_claude_on_code_is_within_a_fifth_of_its_bill() -> None:
-    """In `make bench NAME=sessions`, a step with one argument is billed 63 more than its texts."""
+    """In `bench/tokens/sessions.py`, a step with one argument is billed 63 more than its texts."""
     call = {"type": "tool_use", "id": "toolu_01A", "name": "read", "input": {"path": "a.py"}}
     result = {"type": "tool_result", "tool_use_id": "toolu_01A", "content": TEXTS["Python"]}
     counted = 2 * 4 + sum(count_parts("claude-3-estimate", [call, result], "claude-opus-4-5"))
