@@ -53,9 +53,6 @@ bench-purge: setup ## Compare the bytes that a purge and an erasure write in a s
 bench-streaming: setup ## Measure an answer that is saved 400 times, by deltas and whole (2 min; 30 s with ARGS=--quick; DATA=TEXT FILE)
 	$(BIN)/python bench/node/streaming.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-sizing: setup ## Compare the calculator of docs/operating/sizing.md with real nodes (needs Go, Node.js and Postgres; 3 min; 1 min with ARGS=--quick; ARGS=--write measures its costs again)
-	$(BIN)/python bench/sizing/sizing.py $(ARGS)
-
 bench-tokens: setup ## Compare token counts with the original tokenizers (1 min), or with Claude's bills (ARGS=sessions)
 	$(BIN)/python bench/tokens/$(call part,comparison,sessions)
 
