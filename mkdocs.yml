@@ -79,7 +79,7 @@ nav:
       - Resources: reference/resources.md
       - Promises: promises.md
       - Figures: figures.md
-      - Compared with what teams build: figures/report.md
+      - Compared with a table in Postgres: figures/report.md
       - Recall, compared with memory libraries: figures/recall.md
       - Changelog: changelog.md
   - Internals:

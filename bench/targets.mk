@@ -8,11 +8,8 @@ part = $(or $(filter $(2),$(firstword $(ARGS))),$(1)).py $(if $(DATA),--data "$(
 bench-node: setup ## Measure the throughput of a node relative to a bare HTTP server
 	$(BIN)/python bench/node/run.py $(ARGS)
 
-bench-report: setup ## Compare Context Store with what teams build instead, and write docs/figures/report.md (1 hour, 10 min with ARGS=--quick)
-	$(WITH) postgres,redis,go,node $(BIN)/python bench/report/report.py $(if $(DATA),--data "$(DATA)") $(ARGS)
-
-bench-step: setup ## Compare an agent's step, an append and its window, with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python")
-	$(WITH) postgres,node $(BIN)/python bench/report/report.py --parts step --page build/report/step.md $(if $(DATA),--data "$(DATA)") $(ARGS)
+bench-step: setup ## Compare an agent's step with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python"), or measure disk and memory (ARGS=footprint)
+	$(WITH) postgres,node $(BIN)/python bench/report/$(call part,report,footprint)
 
 bench-overload: setup ## Send three times the capacity to one node and to three, with a second key and probes (needs Go; 4 min; 2 min with ARGS=--quick; medians with ARGS="--turns 6")
 	$(BIN)/python bench/cluster/overload.py $(ARGS)

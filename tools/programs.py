@@ -70,7 +70,6 @@ PROGRAMS = {
         ["postgresql=17"],
         lambda: on_path("initdb") or any(Path("/usr/lib/postgresql").glob("*/bin/initdb")),
     ),
-    "redis": Program(["redis-server=8"], lambda: on_path("redis-server")),
     # The first is the release in Debian 12. The tests need exactly these, never the machine's.
     "oldest-python": Program(["python==3.11.2"], lambda: False),
     "newest-python": Program(["python 3.14.* *_cp314"], lambda: False),

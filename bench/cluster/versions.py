@@ -151,7 +151,7 @@ def compare_clusters(
 
 def load_cluster(system: systems.System, to_leader: bool, seconds: int) -> Round:
     before = system.cpu_s()
-    done = system.load("single", to_leader, 32, seconds)
+    done = system.load(to_leader, 32, seconds)
     return Round(
         done["writes"] / done["seconds"], 1e6 * (system.cpu_s() - before) / done["all_writes"]
     )

@@ -15,7 +15,7 @@ def build(*names: str) -> None:
         raise SystemExit("this benchmark needs Go: https://go.dev/doc/install")
     for name in names:
         if not (PEERS / name).exists():
-            print(f"building {name} (only once, some minutes)", file=sys.stderr, flush=True)
+            print(f"building {name} (only once)", file=sys.stderr, flush=True)
         command = ["go", "build", "-o", str(PEERS / name), f"./{name}"]
         subprocess.run(command, cwd=SOURCES, check=True)
 

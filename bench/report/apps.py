@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import asyncpg  # type: ignore[import-untyped]
-from postgres_table import APPEND, SCHEMA, WINDOW
 
 import contextstore
 from context_node.tokens.counting import encoding
 from dialogue import Message
+from postgres_table import APPEND, SCHEMA, WINDOW
 from processes import threads_cpu_s
 from support.nodes.typescript_client import CLIENT, build_client
 

@@ -3,7 +3,6 @@
 import os
 import platform
 import re
-import shutil
 import statistics
 import subprocess
 import tempfile
@@ -11,7 +10,6 @@ import time
 from importlib.metadata import version
 from pathlib import Path
 
-from peer_builds import SOURCES
 from support.archive.postgres import programs
 
 SYNCS = 50
@@ -44,40 +42,16 @@ def sync_ms() -> float:
 
 
 def versions() -> dict[str, str]:
-    locked = dict(
-        re.findall(r"^(\S+)==(\S+)", (SOURCES / "stores" / "requirements.lock").read_text(), re.M)
-    )
-    modules = dict(re.findall(r"^\t(\S+) v(\S+)$", (SOURCES / "go.mod").read_text(), re.M))
     return {
         "Context Store": f"{version('contextstore-server')} (commit {commit()})",
         "Postgres": output(str(programs() / "postgres"), "--version").split()[2],
-        **redis_version(),
-        "etcd": modules["go.etcd.io/etcd/server/v3"],
-        "NATS": modules["github.com/nats-io/nats-server/v2"],
-        **{name: version(name) for name in ("aiohttp", "tiktoken")},
-        **{
-            name: locked[name]
-            for name in (
-                "asyncpg",
-                "redis",
-                "openai-agents",
-                "sqlalchemy",
-                "langgraph",
-                "langgraph-checkpoint-postgres",
-            )
-        },
+        **{name: version(name) for name in ("aiohttp", "tiktoken", "asyncpg")},
     }
-
-
-def redis_version() -> dict[str, str]:
-    if shutil.which("redis-server") is None:
-        return {}
-    return {"Redis": output("redis-server", "--version").split()[2].removeprefix("v=")}
 
 
 def commit() -> str:
     try:
-        return output("git", "-C", str(SOURCES), "describe", "--always", "--dirty")
+        return output("git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty")
     except (FileNotFoundError, subprocess.CalledProcessError):  # A download has no history.
         return "unknown"
 

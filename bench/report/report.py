@@ -1,67 +1,30 @@
-"""`make bench NAME=report`: compares Context Store with what teams build instead, and writes the
-page `docs/figures/report.md`.
+"""`make bench NAME=step`: compares an agent's step with a table in Postgres, and writes a page.
 
-    report.py [--quick] [--parts step appends three-nodes] [--systems "Postgres table" …]
-              [--sizes 7k 100k] [--formats openai …] [--ways python …] [--loads append turn …]
-
-The step needs Postgres and Node.js, and the other parts Postgres, Redis and Go. The first run
-installs the Python packages and builds etcd and NATS.
-Exits with 1 if a system loses, doubles or moves a message.
+`--page docs/figures/report.md` renews the page in the docs. Exits with 1 if a window is wrong.
 """
 
 import argparse
-import shutil
 import signal
 import sys
-import tempfile
-from collections.abc import Sequence
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers" / "stores"))
 
-from conversations import LOADS, Load
 from dialogue import Dialogue
 from machine import machine, versions
-from measuring import Chats, WrongResponse
-from page import ONE_NODE, THREE_NODES, Part, load_part, step_part, write
-from peer_builds import build
-from replicated import compare_clusters
-from results import Comparison, StepComparison, spread
-from stacks import OURS, REDIS, STACKS, TABLE, Stack, running
-from steps import SIZES, WAYS, compare_steps
+from page import write
+from results import StepComparison
+from stacks import TABLE
+from steps import SIZES, WAYS, WrongResponse, compare_steps
 from support.formats.datasets import read_conversations, tau_bench
 
 FORMATS = ("openai", "anthropic", "gemini", "ai-sdk")
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "figures" / "report.md"
+PAGE = Path(__file__).resolve().parents[2] / "build" / "report" / "step.md"
 
 
-def compare(load: Load, stacks: Sequence[Stack], turns: int, seconds: float) -> Comparison:
-    """Let the systems take turns under one load. Each turn begins with the next system."""
-    taking_part = [stack for stack in stacks if stack.live is not None or not load.is_live]
-    chats = [Chats(stack, load) for stack in taking_part]
-    found = Comparison(load.name, load.unit, load.by_latency, {one.stack.name: [] for one in chats})
-    for turn in range(turns):
-        for one in chats[turn % len(chats) :] + chats[: turn % len(chats)]:
-            if turn == 0 or load.is_renewed:
-                one.fill(f"{LOADS.index(load)}-{turn}")
-            found.turns[one.stack.name].append(one.turn(seconds))
-    for name, results in found.turns.items():
-        ratio = found.advantage(OURS, name)
-        rate = spread([one.rate for one in results]).median
-        cpu_us = spread([one.cpu_us for one in results]).median
-        print(
-            f"{load.name:<55} {name:<17} {rate:>9,.0f} {load.unit:<11} CPU {cpu_us:7,.0f} µs"
-            f"   ours: {ratio.median:6.2f} × [{ratio.least:.2f}, {ratio.most:.2f}]",
-            flush=True,
-        )
-    return found
-
-
-def step(options: argparse.Namespace) -> Part:
+def compare(options: argparse.Namespace) -> list[StepComparison]:
     conversations = read_conversations(options.data or tau_bench())
     ways = [way for way in WAYS if way.option in (*options.ways, "table")]
     found = []
@@ -70,7 +33,7 @@ def step(options: argparse.Namespace) -> Part:
             dialogue = Dialogue(conversations, format)
             found.append(compare_steps(size, dialogue, ways, options.turns, options.seconds))
             print_steps(found[-1])
-    return step_part(found)
+    return found
 
 
 def print_steps(found: StepComparison) -> None:
@@ -87,44 +50,17 @@ def print_steps(found: StepComparison) -> None:
         )
 
 
-def appends(options: argparse.Namespace) -> Part:
-    build("chats")
-    names = [name for name in STACKS if name in options.systems]
-    loads = [load for load in LOADS if any(word in load.name for word in options.loads)]
-    with (
-        tempfile.TemporaryDirectory(prefix="bench-report-") as folder,
-        running(names, Path(folder)) as stacks,
-    ):
-        found = [compare(load, stacks, options.turns, options.seconds) for load in loads]
-    title = "Speed compared with one node of Context Store"
-    return load_part(ONE_NODE, "one-node.svg", title, OURS, found)
-
-
-def three_nodes(options: argparse.Namespace) -> Part:
-    found = compare_clusters(options.turns, options.seconds)
-    title = "Speed compared with three nodes of Context Store"
-    return load_part(THREE_NODES, "three-nodes.svg", title, OURS, found)
-
-
-PARTS = {"step": step, "appends": appends, "three-nodes": three_nodes}
-
-
 def parsed_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="two short turns, and small sizes")
-    parser.add_argument("--parts", nargs="+", default=list(PARTS), choices=list(PARTS))
-    parser.add_argument(
-        "--systems", nargs="+", default=list(STACKS), choices=list(STACKS), metavar="NAME"
-    )
     parser.add_argument("--data", type=Path, help="conversations; tau-bench's by default")
     sizes = [size.name.split()[0] for size in SIZES]
     parser.add_argument("--sizes", nargs="+", choices=sizes, help="of the step's windows")
     parser.add_argument("--formats", nargs="+", default=FORMATS[:2], choices=FORMATS)
     ways = [way.option for way in WAYS]
     parser.add_argument("--ways", nargs="+", default=ways, choices=ways, help="to take a step")
-    parser.add_argument("--loads", nargs="+", default=[""], help="words in names of loads")
     parser.add_argument("--turns", type=int, help="turns of each system")
     parser.add_argument("--seconds", type=float, help="length of a turn")
     parser.add_argument("--page", type=Path, default=PAGE, help="the page to write")
@@ -132,13 +68,6 @@ def parsed_options() -> argparse.Namespace:
     options.turns = options.turns or (2 if options.quick else 6)
     options.seconds = options.seconds or (0.4 if options.quick else 1.5)
     options.sizes = options.sizes or sizes[: 2 if options.quick else 3]
-    options.systems = {OURS, *options.systems}
-    if (
-        "appends" in options.parts
-        and REDIS in options.systems
-        and shutil.which("redis-server") is None
-    ):
-        parser.exit(2, "this benchmark needs Redis: apt-get install redis-server\n")
     return options
 
 
@@ -147,12 +76,11 @@ def main() -> int:
     # The default action would leave paused servers behind.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     about = machine()
-    for name in options.parts:
-        try:
-            write(options.page, PARTS[name](options), about, options.turns, versions())
-        except WrongResponse as wrong:
-            print(f"FAILED: {wrong}", file=sys.stderr)
-            return 1
+    try:
+        write(options.page, compare(options), about, options.turns, versions())
+    except WrongResponse as wrong:
+        print(f"FAILED: {wrong}", file=sys.stderr)
+        return 1
     print(f"wrote {options.page}")
     return 0
 

@@ -2,19 +2,7 @@
 
 import statistics
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-
-
-@dataclass(frozen=True, slots=True)
-class Turn:
-    """Results of a system in one turn."""
-
-    rate: float
-    """Units per second."""
-    p50_ms: float
-    p99_ms: float
-    cpu_us: float
-    """CPU time of all servers per unit."""
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,28 +16,6 @@ class Spread:
 
 def spread(values: Sequence[float]) -> Spread:
     return Spread(statistics.median(values), min(values), max(values))
-
-
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """The turns of some systems under the same load."""
-
-    name: str
-    unit: str
-    """What a system does, `messages/s`."""
-    by_latency: bool = False
-    """Whether the p99 counts instead of the rate."""
-    turns: dict[str, list[Turn]] = field(default_factory=dict)
-    """The turns of each system, in order."""
-
-    def advantage(self, ours: str, other: str) -> Spread:
-        """How many times the rate of `other` the rate of `ours` is, or how many times shorter its
-        p99. Each ratio is of one turn, so a drift of the machine's speed does not count."""
-        # A cluster that failed in a turn has one less.
-        pairs = list(zip(self.turns[ours], self.turns[other], strict=False))
-        if self.by_latency:
-            return spread([theirs.p99_ms / mine.p99_ms for mine, theirs in pairs])
-        return spread([mine.rate / theirs.rate for mine, theirs in pairs])
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,6 @@ from apps import (
     with_typescript,
 )
 from dialogue import Dialogue, Message, Said
-from measuring import WrongResponse
 from results import StepComparison, StepTurn
 from stacks import TABLE, Stack, Start, asleep, context_store, postgres_only, three_nodes
 
@@ -39,6 +38,10 @@ STEPS_AT_ONCE = 20
 """Number of steps that an app takes between two looks at the clock."""
 SETTLE_S = 6.0
 """A node stores the changes of a filled chat within this time."""
+
+
+class WrongResponse(Exception):
+    """An app has got a wrong window."""
 
 
 @dataclass(frozen=True, slots=True)
