@@ -91,22 +91,12 @@ def appends(url: str, connections: int, batch: int | None = None) -> Load:
     return Load(url, script, connections, batch or 1)
 
 
-def echoes(url: str, connections: int) -> Load:
-    """The same JSON, sent to the bare server."""
-    return Load(url + "/echo", _POST.format(body=request_body()), connections)
-
-
 def reads(url: str, path: str, connections: int) -> Load:
     """GET requests for one path."""
     return Load(url + path, "", connections)
 
 
-def appends_to(url: str, context_id: str) -> Load:
-    """Appends to one context."""
-    return Load(f"{url}/v1/contexts/{context_id}/messages", _POST.format(body=request_body()), 8)
-
-
-def window_after_append(url: str, context_id: str, query: str = "") -> Load:
+def window_after_append(url: str, context_id: str) -> Load:
     """Appends and reads of the window in turn, so that no read finds a cached window."""
     script = (
         _POST.format(body=request_body())
@@ -115,7 +105,7 @@ local turn = 0
 local append, window
 function init(args)
   append = wrk.format("POST", "/v1/contexts/{context_id}/messages")
-  window = wrk.format("GET", "/v1/contexts/{context_id}/context{query}", {{}}, "")
+  window = wrk.format("GET", "/v1/contexts/{context_id}/context", {{}}, "")
 end
 function request()
   turn = 1 - turn
@@ -162,29 +152,3 @@ async def window_of_4000_tokens(url: str) -> tuple[str, bytes]:
                 used += (await response.json())["token_estimate"]
         async with session.get(f"{base}/context") as response:
             return "/v1/contexts/bench-window/context", await response.read()
-
-
-async def give_bytes(url: str, body: bytes) -> None:
-    """Give the bare server the bytes that it serves."""
-    async with (
-        aiohttp.ClientSession() as session,
-        session.put(f"{url}/bytes", data=body) as response,
-    ):
-        response.raise_for_status()
-
-
-async def histories(url: str, *lengths: int) -> list[str]:
-    """Create a context for each of these numbers of messages. Returns their ids."""
-    names = [f"history-{length}" for length in lengths]
-    async with aiohttp.ClientSession() as session:
-        for name, length in zip(names, lengths, strict=True):
-            done = 0
-            while done < length:
-                count = min(1000, length - done)
-                target = f"{url}/v1/contexts/{name}/messages?create=true"
-                async with session.post(
-                    target, data=request_body(count), headers={"Content-Type": "application/json"}
-                ) as response:
-                    response.raise_for_status()
-                done += count
-    return names

@@ -20,11 +20,10 @@ OUR_COMMAND = Path(sys.executable).parent / "contextstore"
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A running server. `started_s` is the time that it took to become ready."""
+    """A running server."""
 
     url: str
     process: subprocess.Popen[bytes]
-    started_s: float
 
     def rss_bytes(self) -> int:
         """Current resident memory."""
@@ -38,22 +37,6 @@ class Server:
         """CPU time that the process has used."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def metrics(self) -> dict[str, float]:
-        """The metrics without labels, by name."""
-        text = urllib.request.urlopen(f"{self.url}/metrics", timeout=30).read().decode()
-        rows = [
-            line.split()
-            for line in text.splitlines()
-            if line and not line.startswith("#") and "{" not in line
-        ]
-        return {name: float(value) for name, value in rows}
-
-    def cost_line(self) -> str:
-        return (
-            f"node: {self.rss_bytes() / 2**20:,.0f} MiB resident now,"
-            f" {self.peak_bytes() / 2**20:,.0f} MiB at most"
-        )
 
 
 def threads_cpu_s(pid: int) -> float:
@@ -108,28 +91,12 @@ def signal_tree(pid: int, number: signal.Signals) -> None:
             os.kill(child, number)
 
 
-@contextlib.contextmanager
-def stopped(pid: int) -> Iterator[None]:
-    """Pause a server and its children until the block ends. Its clients time out and retry now and
-    then."""
-    try:
-        signal_tree(pid, signal.SIGSTOP)
-        yield
-    finally:
-        signal_tree(pid, signal.SIGCONT)
-
-
 def node_server(
     data_dir: Path, *arguments: str, command: Path = OUR_COMMAND
 ) -> contextlib.AbstractContextManager[Server]:
     """Run `contextstore dev` on `data_dir`. `command` is the `contextstore` of another version."""
     line = [str(command), "dev", "--data-dir", str(data_dir)]
     return server([*line, *arguments], "/health/ready")
-
-
-def bare_server() -> contextlib.AbstractContextManager[Server]:
-    """Run the bare server of `bare.py`."""
-    return server([sys.executable, str(Path(__file__).with_name("bare.py"))], "/bytes")
 
 
 @contextlib.contextmanager
@@ -139,7 +106,6 @@ def server(
     """Run a server that takes `--port`, until the block ends. Yields it when it responds at
     `ready_path`. Raises RuntimeError if it ends before or takes too long."""
     port = free_port()
-    started = time.monotonic()
     process = subprocess.Popen(
         [*command, "--port", str(port)],
         stdout=subprocess.DEVNULL,
@@ -148,7 +114,7 @@ def server(
     try:
         url = f"http://127.0.0.1:{port}"
         _wait(url + ready_path, process)
-        yield Server(url, process, time.monotonic() - started)
+        yield Server(url, process)
     finally:
         process.send_signal(signal.SIGTERM)
         try:

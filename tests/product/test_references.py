@@ -80,7 +80,7 @@ def test_every_make_target_in_the_docs_exists() -> None:
         for command in code(page)
         if (found := re.match(r"make\s+([a-z0-9-]+)(?:\s+NAME=([a-z-]+))?", command))
     }
-    assert {"run", "bench-node"} <= named <= set(re.findall(r"(?m)^([a-z0-9-]+):", rules))
+    assert {"run", "bench-step"} <= named <= set(re.findall(r"(?m)^([a-z0-9-]+):", rules))
 
 
 def test_an_unknown_benchmark_fails_and_lists_the_others() -> None:
@@ -88,4 +88,4 @@ def test_an_unknown_benchmark_fails_and_lists_the_others() -> None:
     done = subprocess.run(
         command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True
     )
-    assert done.returncode != 0 and "make bench NAME=node" in done.stdout
+    assert done.returncode != 0 and "make bench NAME=step" in done.stdout

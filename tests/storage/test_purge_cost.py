@@ -1,6 +1,6 @@
 """What a purge and an erasure write follows what they delete, not what else their shard has.
 
-`make bench NAME=purge` runs this with 1,000,000 messages and shows the figures.
+With TEST_EFFORT=1 the shard has 1,000,000 messages, and `-s` shows the figures.
 """
 
 import dataclasses
