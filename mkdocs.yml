@@ -88,31 +88,15 @@ nav:
       - Fault tests: internals/testing.md
       - Design:
           - Overview: design/index.md
-          - Dependencies: design/dependencies.md
-          - Consensus: design/consensus.md
-          - Cluster: design/cluster.md
-          - Storage: design/storage.md
-          - Files: design/files.md
-          - Embeddings: design/embeddings.md
-          - Corruption: design/corruption.md
-          - Requests: design/requests.md
           - Windows: design/windows.md
-          - Branches: design/branches.md
-          - Search: design/search.md
-          - Recall: design/recall.md
           - Formats: design/formats.md
-          - Gateway: design/gateway.md
-          - Feedback and cost: design/feedback.md
-          - Tokens: design/tokens.md
-          - Privacy: design/privacy.md
-          - Loading a context: design/loads.md
-          - Erasing a message: design/erasure.md
-          - Backups: design/backups.md
-          - Archive: design/archive.md
+          - Storage: design/storage.md
+          - Cluster: design/cluster.md
+          - Requests: design/requests.md
+          - Erasure: design/erasure.md
+          - Search: design/search.md
           - Kubernetes: design/kubernetes.md
-          - Monitoring: design/monitoring.md
-          - Command line: design/command-line.md
-          - Clients: design/clients.md
+          - Dependencies: design/dependencies.md
 validation:
   omitted_files: warn
   absolute_links: warn
