@@ -1,6 +1,6 @@
 """Packs the vocabularies of published tokenizers into node/context_node/tokens/ranks/.
 
-Downloads nothing. Give it packages or `.tiktoken` files; docs/design/tokens.md explains the choice:
+Downloads nothing. Give it packages or `.tiktoken` files; docs/design/formats.md has the reasons:
 
     # The makers' own packages.
     pip download --no-deps mistral-common==1.13.1 dashscope==2.0.2

@@ -4,7 +4,7 @@
 
 The gateway keeps no state. A chain of responses is a context of the store, and the children of a
 response are its branches. It reaches the store only through the Python client, with the caller's
-key. docs/design/gateway.md gives the reasons.
+key. docs/design/formats.md gives the reasons.
 
 - `protocol` reads requests and writes events, without I/O.
 - `chains` finds and stores the messages of a response. `upstream` calls the model.

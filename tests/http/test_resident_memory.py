@@ -1,6 +1,6 @@
 """S1: streams and vocabularies stay within the memory budget of a real process.
 
-With `-s` the tests print their figures. TEST_EFFORT=1 has the sizes of docs/design/."""
+With `-s` the tests print their figures. TEST_EFFORT=1 has the full sizes."""
 
 import asyncio
 import base64

@@ -9,5 +9,5 @@
         async for batch in read_batches(destination, shard): ...
 
 A backup is a manifest and the objects that it names. Objects never change, and later backups name
-them again. docs/design/backups.md has the reasons.
+them again. docs/design/storage.md has the reasons.
 """

@@ -6,7 +6,7 @@
 
 Vectors are derived data. Each node computes those of its own replicas in the background (`indexer`)
 and keeps them in one file (`store`), which is in no log, snapshot or backup. `model` watches the
-model, which is behind an endpoint or in a local process (`child`). docs/design/embeddings.md has
+model, which is behind an endpoint or in a local process (`child`). docs/design/search.md has
 the reasons.
 
 Import `store` freely. The other modules load NumPy, which a node without a model does not need.

@@ -4,7 +4,7 @@ The sizes of the caches follow from the memory limit of the process:
 
     shares = cache_shares(settings.memory_limit or memory_limit())
 
-docs/design/storage.md ("Caches follow the memory limit") has the measurements.
+docs/design/storage.md ("Caches follow the memory limit") has the shares.
 """
 
 import os

@@ -1,6 +1,6 @@
 """What models charge for media, and for the markup around calls and results.
 
-Sources, checked against the bills in docs/design/tokens.md:
+Sources, checked against the bills in docs/design/formats.md:
 - OpenAI: developers.openai.com/api/docs/guides/images-vision, "Calculating costs", and
   "realtime-costs". It publishes no figure for the page of a PDF.
 - Anthropic: platform.claude.com, "vision" and "pdf-support" (1,500 to 3,000 tokens a page).

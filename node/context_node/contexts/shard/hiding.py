@@ -5,7 +5,7 @@
 
 The decision belongs to the message, so it holds on every branch. The history stays as it is.
 Invariant: no window that is made later has a hidden message, or a text that was made from one.
-docs/design/branches.md ("Hiding is a switch to the same head") has the reasons.
+docs/design/windows.md ("Hiding is a switch to the same head") has the reasons.
 """
 
 from collections.abc import Iterable, Sequence

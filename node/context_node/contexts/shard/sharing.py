@@ -2,7 +2,7 @@
 
 Invariants: a context is marked (`Sharing.shared_in`) before its text is read for another one. Such
 text is only in the present window of the other context: never in a past window, a fork, a backup
-or the archive. docs/design/recall.md has the reasons.
+or the archive. docs/design/erasure.md has the reasons.
 """
 
 from typing import Any, Final

@@ -11,7 +11,7 @@
 
 Invariants of a window: a block stands directly before its question, and quotes no message that the
 window has. At most one block has notes from other contexts, and no question of its own.
-docs/design/recall.md has the reasons.
+docs/design/search.md has the reasons.
 """
 
 import re

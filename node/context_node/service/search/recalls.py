@@ -3,7 +3,7 @@
     command = await recaller.with_candidates(replica, command, request)
 
 The state machine makes the block (`contexts/apply/recalls.py`). Invariant: a search that fails or
-is late never fails the append. docs/design/recall.md has the reasons.
+is late never fails the append. docs/design/search.md has the reasons.
 """
 
 import asyncio

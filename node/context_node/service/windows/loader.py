@@ -167,7 +167,7 @@ class WindowLoader:
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
         """What a command needs to make message `seq` the head: the window that the context had
-        there, with its pins and token counts up to date. docs/design/branches.md has the
+        there, with its pins and token counts up to date. docs/design/windows.md has the
         reasons."""
         if seq != context.meta.head_seq:
             await replica.load_window(context.id)

@@ -5,7 +5,7 @@
 //!   in memory, so that later reads and checkpoints are checked too. The file's format is SQLite's.
 //!
 //! A page that is wrong or missing fails with `SQLITE_IOERR_DATA`. SQLite's own cksumvfs is not
-//! enough: see docs/design/corruption.md.
+//! enough: see docs/design/storage.md.
 //!
 //! Safety: SQLite calls the `extern` functions with the pointers and sizes that its interface
 //! promises, and calls those of a file only for a `File` that `open` has filled.
