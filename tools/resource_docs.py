@@ -18,29 +18,45 @@ rejects invalid values with a message.
 """
 
 
-def rows(at: str, schema: dict[str, Any]) -> list[str]:
-    """The table rows of all fields below `schema`."""
+def rows(at: str, schema: dict[str, Any], listed: dict[str, str]) -> list[str]:
+    """The table rows of all fields below `schema`. `listed` has the path of each set of fields that
+    the table already has, so that a schema which several fields share is listed once."""
     found = []
-    for name, inner in (schema.get("properties") or {}).items():
+    for name, field in (schema.get("properties") or {}).items():
         path = f"{at}.{name}" if at else name
-        kind = inner.get("type", "any")
-        items = inner.get("items") or {}
+        kind, inner, inner_path = field.get("type", "any"), field, path
         if kind == "array":
-            kind = f"list of {items.get('type', 'any')}"
-        allowed = ", ".join(f"`{one}`" for one in inner.get("enum", []))
-        if "minimum" in inner or "maximum" in inner:
-            allowed = f"{inner.get('minimum', '')} to {inner.get('maximum', '')}"
-        default = inner.get("default")
-        shown = (
-            ""
-            if default in (None, {})
-            else f"`{str(default).lower() if isinstance(default, bool) else default}`"
-        )
-        found.append(
-            f"| `{path}` | {kind} | {shown} | {allowed} | {inner.get('description', '')} |"
-        )
-        found += rows(path, inner) + rows(f"{path}[]", items)
+            inner, inner_path = field["items"], f"{path}[]"
+            kind = f"list of {inner.get('type', 'any')}"
+        members = inner.get("properties") or {}
+        below = []
+        if members and all(map(is_plain, members.values())):
+            kind += " with " + ", ".join(f"`{member}`" for member in members)
+        elif members and (first := listed.setdefault(repr(members), inner_path)) != inner_path:
+            kind += f" like `{first}`"
+        else:
+            below = rows(inner_path, inner, listed)
+        found += [f"| `{path}` | {kind}{values(field)} | {field.get('description', '')} |", *below]
     return found
+
+
+def is_plain(field: dict[str, Any]) -> bool:
+    """Whether a field's name says all about it, such as the `name` of a reference."""
+    return not field.keys() & {"description", "default", "properties", "items"}
+
+
+def values(field: dict[str, Any]) -> str:
+    """The allowed values and the default, as they follow the type."""
+    text = ""
+    if "enum" in field:
+        text = ": " + ", ".join(f"`{one}`" for one in field["enum"])
+    elif "maximum" in field:
+        text = f", {field['minimum']} to {field['maximum']}"
+    elif "minimum" in field:
+        text = f", at least {field['minimum']}"
+    if (default := field.get("default")) not in (None, {}):
+        text += f"; default `{str(default).lower() if isinstance(default, bool) else default}`"
+    return text
 
 
 def document() -> str:
@@ -54,12 +70,10 @@ def document() -> str:
             f"## {crd['names']['kind']}\n\n{schema['description']} Short name `{short}`.\n\n"
         )
         for part in ("spec", "status"):
-            header = (
-                "| field | type | default | allowed | meaning |\n| --- | --- | --- | --- | --- |\n"
-            )
+            header = "| field | type | meaning |\n| --- | --- | --- |\n"
             parts.append(
                 f"### {crd['names']['kind']} {part}\n\n{header}"
-                + "\n".join(rows("", schema["properties"][part]))
+                + "\n".join(rows("", schema["properties"][part], {}))
                 + "\n\n"
             )
         rules = [
