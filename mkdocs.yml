@@ -60,11 +60,10 @@ nav:
   - Operating it:
       - Operations: operating/operations.md
       - Security: operating/security.md
-      - Tenants: operating/tenants.md
+      - Tenants and keys: operating/tenants.md
       - Privacy: operating/privacy.md
       - Cluster: operating/cluster.md
       - Kubernetes: operating/kubernetes.md
-      - Keys on Kubernetes: operating/kubernetes-keys.md
       - Sizing: operating/sizing.md
       - Files: operating/files.md
       - Embeddings: operating/embeddings.md
