@@ -30,7 +30,7 @@ LOOK_AGAIN_S, BUSY_S, SILENT_S = 30.0, 1.0, 5.0
 """Time until the policies are read again: when all is done, while something is pending, and while
 no node responds."""
 
-OUTSIDE = frozenset({"summarize", "webhook", "plugin"})
+OUTSIDE = frozenset({"summarize", "webhook"})
 """The strategies that a node runs outside its log, and that can fail therefore."""
 
 

@@ -138,7 +138,7 @@ def test_blocks_neither_ask_for_a_summary_nor_reach_a_compactor() -> None:
     assert context is not None
     assert window["used_tokens"] == 200
     assert not window["needs_compaction"] and "forced" not in window
-    inside = items_in(context.window.items, 21, 23, 23).inside
+    inside = items_in(context.window.items, 21, 23, 23)
     assert [item.seq for item in inside] == [21, 22, 23]
 
 

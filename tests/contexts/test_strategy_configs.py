@@ -19,6 +19,17 @@ def test_a_policy_resource_can_name_every_strategy() -> None:
     assert tuple(sorted(fields["strategy"]["enum"])) == STRATEGY_NAMES
 
 
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [
+        ("plugin", "use 'webhook'"),
+    ],
+)
+def test_the_error_for_a_former_strategy_says_what_to_write(name: str, advice: str) -> None:
+    with pytest.raises(InvalidPolicy, match=advice):
+        parse_strategy(name, {})
+
+
 class TestParsing:
     @pytest.mark.parametrize(
         ("name", "config", "field"),

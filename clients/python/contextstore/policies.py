@@ -93,7 +93,7 @@ class ManualConfig(StrategyConfig, total=False):
 
 
 class CompactorConfig(StrategyConfig, total=False):
-    """The limits of `summarize`, `webhook`, `plugin` and `worker`."""
+    """The limits of `summarize`, `webhook` and `worker`."""
 
     max_tokens: int
     """Maximum size of the replacement, 16 to 100,000; by default 1,000."""
@@ -127,15 +127,6 @@ class WebhookConfig(CompactorConfig, total=False):
     """The URL of the endpoint."""
     key: str | None
     """The name of a file in the nodes' `compactor_keys_dir`, which signs the requests."""
-
-
-class PluginConfig(CompactorConfig, total=False):
-    """Calls a Python function that is installed on the nodes."""
-
-    name: Required[str]
-    """Its name in the entry-point group `contextstore.strategies`."""
-    config: dict[str, Any]
-    """Settings for the function."""
 
 
 class Recall(TypedDict, total=False):
@@ -209,11 +200,6 @@ class WebhookPolicy(_WithRecall):
     config: WebhookConfig
 
 
-class PluginPolicy(_WithRecall):
-    strategy: Literal["plugin"]
-    config: PluginConfig
-
-
 class WorkerPolicy(_WithRecall):
     strategy: Literal["worker"]
     config: NotRequired[CompactorConfig]
@@ -230,7 +216,6 @@ Policy: TypeAlias = (
     | ManualPolicy
     | SummarizePolicy
     | WebhookPolicy
-    | PluginPolicy
     | WorkerPolicy
 )
 """How a window is compacted."""

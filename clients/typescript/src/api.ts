@@ -471,7 +471,7 @@ export interface components {
         };
         /**
          * CompactionResponse
-         * @description The newest run of a `summarize`, `webhook`, `plugin` or `worker` policy. A `running` one ends
+         * @description The newest run of a `summarize`, `webhook` or `worker` policy. A `running` one ends
          *         at `until`. `failures` counts those since the last success; until `retry_at` no run begins.
          */
         CompactionResponse: {

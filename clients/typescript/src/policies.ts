@@ -30,7 +30,6 @@ type Strategy =
   | { strategy: "manual"; config?: ManualConfig }
   | { strategy: "summarize"; config: SummarizeConfig }
   | { strategy: "webhook"; config: WebhookConfig }
-  | { strategy: "plugin"; config: PluginConfig }
   | { strategy: "worker"; config?: CompactorConfig };
 
 /** The policies that can also be a step of a pipeline. */
@@ -109,7 +108,7 @@ export interface PipelineConfig extends StrategyConfig {
 /** The app compacts when a window has `needs_compaction`. */
 export type ManualConfig = StrategyConfig;
 
-/** The limits of `summarize`, `webhook`, `plugin` and `worker`. */
+/** The limits of `summarize`, `webhook` and `worker`. */
 export interface CompactorConfig extends StrategyConfig {
   /** Maximum size of the replacement, 16 to 100,000; by default 1,000. */
   max_tokens?: number;
@@ -141,12 +140,4 @@ export interface WebhookConfig extends CompactorConfig {
   url: string;
   /** The name of a file in the nodes' `compactor_keys_dir`, which signs the requests. */
   key?: string | null;
-}
-
-/** Calls a Python function that is installed on the nodes. */
-export interface PluginConfig extends CompactorConfig {
-  /** Its name in the entry-point group `contextstore.strategies`. */
-  name: string;
-  /** Settings for the function. */
-  config?: Record<string, unknown>;
 }

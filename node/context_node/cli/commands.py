@@ -73,7 +73,6 @@ COMMANDS = (
     ),
     LazyCommand("audit", "privacy:audit_command", "List erasures and administrative calls."),
     LazyCommand("keys", "keys:keys", "Create, list and revoke the API keys of a node."),
-    LazyCommand("strategy", "strategies:strategy", "List and check strategies of other packages."),
     LazyCommand("cluster", "cluster.commands:cluster", "Show and change a cluster."),
     LazyCommand("version", "commands:version", "Print the version."),
 )

@@ -1,4 +1,4 @@
-"""Compactors that run outside the state machine: summaries by a model, webhooks and plugins.
+"""Compactors that run outside the state machine: summaries by a model, and webhooks.
 
 The leader of a shard runs them, off the write path. They never delay an append: above the budget
 the state machine evicts, whatever a compactor does.
@@ -7,6 +7,6 @@ the state machine evicts, whatever a compactor does.
     await compactors.run()  # until cancelled
 
 `scheduler` notices the windows that must shrink, and reserves a range of one in the log. Then a
-user's worker takes the range, or `runner` asks a model, a webhook or a plugin (`replacements`).
+user's worker takes the range, or `runner` asks a model or a webhook (`replacements`).
 The pure part of compaction, which every replica applies, is `contexts.compaction`.
 """

@@ -119,20 +119,17 @@ async def time_limit(limit_s: float, message: str) -> AsyncIterator[None]:
         raise RunError("timeout", message) from None
 
 
-async def start_child(
-    arguments: Sequence[str], environment: Mapping[str, str], *, shows_errors: bool = False
-) -> Process:
+async def start_child(arguments: Sequence[str], environment: Mapping[str, str]) -> Process:
     """Run a module with its arguments in a new Python, with pipes and further variables. The child
-    gets no settings of the node: they may have secrets. Its errors may quote a message, so they
-    appear only with `shows_errors`. That is for an author's check, whose module may be in the
-    working directory. Raises `OSError`."""
+    gets no settings of the node: they may have secrets. Its errors are discarded, because they may
+    quote a message. Raises `OSError`."""
     inherited = {key: value for key, value in os.environ.items() if "CONTEXTSTORE" not in key}
     # Without -P, any file in the working directory could take the place of a module.
     return await asyncio.create_subprocess_exec(
-        *(sys.executable, *([] if shows_errors else ["-P"]), "-m", *arguments),
+        *(sys.executable, "-P", "-m", *arguments),
         stdin=PIPE,
         stdout=PIPE,
-        stderr=None if shows_errors else DEVNULL,
+        stderr=DEVNULL,
         env={**inherited, **environment},
         limit=RESPONSE_BYTES_MAX,
     )

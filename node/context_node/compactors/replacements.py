@@ -1,4 +1,4 @@
-"""Gets the messages that replace a range from a model, a webhook or a plugin, and checks them.
+"""Gets the messages that replace a range from a model or a webhook, and checks them.
 
 A model writes a summary, through the chat API of OpenAI or Anthropic. The earlier summary is part
 of the range, so each new one contains the last. The result is one user message that says what it
@@ -6,8 +6,6 @@ is.
 
 A webhook is an HTTP endpoint of the user. The request names the range and has its messages, and is
 signed as https://www.standardwebhooks.com says. The response is `{"replacement": [messages]}`.
-
-A plugin is called in a process of its own, with a time limit.
 
 Invariant: what reaches the service has passed the same checks as the body of a request.
 """
@@ -26,19 +24,15 @@ import msgspec
 from context_node import formats, tokens
 from context_node.admission.scheduler import in_thread_if
 from context_node.compactors.calls import (
-    RESPONSE_BYTES_MAX,
     HttpCalls,
     RunError,
     check_status,
     decode_object,
-    start_child,
-    stop_child,
-    time_limit,
 )
 from context_node.compactors.scheduler import CompactorRun
 from context_node.contexts.api.errors import Overloaded
 from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.compactors import Plugin, Summarize, Webhook
+from context_node.contexts.compaction.compactors import Summarize, Webhook
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
 from context_node.messages.parts import check_part, encode_json
 from context_node.messages.shapes import is_plain_json
@@ -261,75 +255,6 @@ def signature(secret: bytes, message_id: str, at_s: int, body: bytes) -> str:
     return f"v1,{base64.b64encode(signed).decode()}"
 
 
-# --- a plugin ------------------------------------------------------------------------------------
-
-CHILD = "context_node.compactors.plugins.child"
-_decode = msgspec.json.Decoder(list[dict[str, Any]]).decode
-
-
-async def plugin_replacement(run: CompactorRun, config: Plugin) -> list[NewMessage]:
-    """The plugin's messages for the range. Raises `RunError`."""
-    prefix, messages = _decode(run.prefix), _decode(run.messages)
-    budget = run.max_tokens + sum(message["token_count"] for message in prefix)
-    response = await call_plugin(
-        config.name, [*prefix, *messages], budget, config.config, config.timeout_s
-    )
-    return read_replacement(_without_prefix(response["result"], prefix))
-
-
-async def call_plugin(
-    name: str,
-    messages: Sequence[Any],
-    budget: int,
-    config: Mapping[str, Any],
-    timeout_s: float,
-    *,
-    environment: Mapping[str, str] | None = None,
-    shows_errors: bool = False,
-) -> dict[str, Any]:
-    """The plugin's `result`, and whether it changed the messages that it got (`is_mutated`).
-
-    Raises `RunError`. `environment` has more variables for the process. With `shows_errors`, what
-    the plugin prints appears on standard error.
-    """
-    process = await start_child([CHILD], environment or {}, shows_errors=shows_errors)
-    request = {
-        "name": name,
-        "messages": messages,
-        "budget": budget,
-        "config": config,
-        "timeout_s": timeout_s,
-    }
-    try:
-        async with time_limit(timeout_s, f"The plugin took more than {timeout_s:g} s."):
-            output, _ = await process.communicate(encode_json(request))
-    finally:
-        await stop_child(process)
-    if len(output) > RESPONSE_BYTES_MAX:
-        raise RunError("too_long", f"The response has more than {RESPONSE_BYTES_MAX} bytes.")
-    if process.returncode:
-        raise RunError("crashed", f"The plugin's process ended with code {process.returncode}.")
-    response = decode_object(output)
-    if response.get("missing"):
-        raise RunError("config", f"No plugin {name!r} is installed on this node.")
-    if "error" in response:
-        raise RunError("plugin", f"The plugin raised {response['error']}.")
-    return response
-
-
-def _without_prefix(result: Any, prefix: list[dict[str, Any]]) -> Any:
-    """The result without the system messages, which stay where they are. Raises `RunError` if the
-    plugin dropped or changed one."""
-    if not isinstance(result, list):
-        raise RunError("invalid", "The plugin returned no list of messages.")
-    rest = list(result)
-    for message in prefix:
-        if message not in rest:
-            raise RunError("invalid", "The plugin dropped or changed a system message.")
-        rest.remove(message)
-    return rest
-
-
 # --- checking a replacement ----------------------------------------------------------------------
 
 MESSAGES_MAX = 1_000
@@ -342,20 +267,21 @@ TOLERANCE = 1.25
 _ROLE = re.compile("[a-z_]{1,32}")
 
 
-def read_replacement(given: Any, field: str = "replacement") -> list[NewMessage]:
+def read_replacement(given: Any) -> list[NewMessage]:
     """The messages of a decoded response, each in the shape of the store or of any SDK. Raises
     `RunError`."""
     if not isinstance(given, list) or len(given) > MESSAGES_MAX:
         raise RunError(
-            "invalid", f"The response has no `{field}`, a list of at most {MESSAGES_MAX} messages."
+            "invalid",
+            f"The response has no `replacement`, a list of at most {MESSAGES_MAX} messages.",
         )
-    return [_read(message, f"{field}[{index}]") for index, message in enumerate(given)]
+    return [_read(message, f"replacement[{index}]") for index, message in enumerate(given)]
 
 
 async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
     """Raises `RunError` if the messages are much longer than they may be."""
     parts = [part for message in messages for part in message.parts]
-    counts = (count_message(run.tokenizer, message.parts) for message in messages)
+    counts = (_count_message(run.tokenizer, message.parts) for message in messages)
     try:
         await tokens.load(run.tokenizer)
         size = await in_thread_if(tokens.needs_thread(parts), lambda: sum(counts))
@@ -366,7 +292,7 @@ async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
         raise RunError("too_long", f"The response has {size} tokens, and may have {most}.")
 
 
-def count_message(tokenizer: str, parts: Sequence[Mapping[str, Any]]) -> int:
+def _count_message(tokenizer: str, parts: Sequence[Mapping[str, Any]]) -> int:
     """The cost in tokens of a message with these parts."""
     return MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_parts(tokenizer, parts))
 

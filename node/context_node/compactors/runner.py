@@ -21,7 +21,6 @@ from context_node.backoff import Backoff
 from context_node.compactors.calls import HttpCalls, Refused, RunError, time_limit
 from context_node.compactors.replacements import (
     check_size,
-    plugin_replacement,
     summary,
     webhook_replacement,
 )
@@ -38,7 +37,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Compact, NewMessage
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
+from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
 from context_node.health.services import HEALTHY, ServiceHealth
 from context_node.security.files import WatchedSecret
 from context_node.telemetry.logs import log_unexpected
@@ -305,18 +304,15 @@ class Compactors:
             case Webhook() as config:
                 run = await self._inlined(run)
                 return await webhook_replacement(self._calls, run, config, self._now_ms())
-            case Plugin() as config:
-                return await plugin_replacement(await self._inlined(run), config)
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
 
     async def _inlined(self, run: CompactorRun) -> CompactorRun:
         """The run with the files of its messages."""
         try:
-            prefix = await self._with_files(run.context_id, run.prefix)
             messages = await self._with_files(run.context_id, run.messages)
         except ApiError as error:
             raise RunError("conflict", error.message, blames_endpoint=False) from None
-        return replace(run, prefix=prefix, messages=messages)
+        return replace(run, messages=messages)
 
     async def _write(self, run: CompactorRun, messages: list[NewMessage]) -> None:
         request = Compact(

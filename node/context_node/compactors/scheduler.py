@@ -257,8 +257,6 @@ class CompactorRun(TakenRange, frozen=True, kw_only=True):
     """Unique in the cluster; the same for every attempt to deliver this run."""
     number: int
     compactor: Compactor
-    prefix: bytes
-    """The system messages at the beginning of the window as a JSON array. They stay."""
     failures: int
     """Failed runs of the context since the last success."""
 
@@ -510,7 +508,7 @@ async def _read_run(
 ) -> CompactorRun:
     """The run with the messages of its range among `items`."""
     read = partial(_read_range, items, choice, meta.last_seq)
-    prefix, messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
+    messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
     return CompactorRun(
         key=key,
         name=f"run_{key[0]}_{meta.incarnation}_{number}",
@@ -526,17 +524,13 @@ async def _read_run(
         max_tokens=choice.result_tokens_max,
         tokenizer=meta.config.tokenizer,
         model=meta.config.model,
-        prefix=prefix,
         messages=messages,
         used_tokens=tokens,
     )
 
 
-def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, bytes, int]:
-    """The prefix and the messages of a range as JSON arrays, and what the messages cost."""
-    kept, inside = items_in(items, choice.first, choice.last, last_seq)
-    return _as_array(kept), _as_array(inside), sum(item.tokens for item in inside)
-
-
-def _as_array(items: Sequence[Item]) -> bytes:
-    return b"[%b]" % b",".join([item.body for item in items])
+def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
+    """The messages of a range as a JSON array, and what they cost."""
+    inside = items_in(items, choice.first, choice.last, last_seq)
+    messages = b"[%b]" % b",".join([item.body for item in inside])
+    return messages, sum(item.tokens for item in inside)

@@ -299,7 +299,7 @@ class CompactorOptions:
     )
     compactions_max: int = setting(
         8, group=COMPACTION, unit="runs", low=1, high=1000,
-        reason="maximum number of summaries, webhooks and plugins that a node runs at a time",
+        reason="maximum number of summaries and webhooks that a node runs at a time",
     )
     backoff_s: float = 5.0
     """Pause after the first failure of a context. Each further one doubles it, and half of it is

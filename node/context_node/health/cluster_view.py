@@ -174,7 +174,7 @@ class NodePolicies(msgspec.Struct, frozen=True):
     replicas: int
     policies: dict[str, int]
     errors: dict[str, str] = {}
-    """By policy, why the last run of its model, webhook or plugin on this node failed."""
+    """By policy, why the last run of its model or webhook on this node failed."""
 
 
 class ReplicaDigest(msgspec.Struct, frozen=True):

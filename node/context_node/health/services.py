@@ -19,7 +19,7 @@ class OutsideService(StrEnum):
     ARCHIVE = "archive"
     EMBEDDINGS = "embeddings"
     SUMMARIES = "summaries"
-    """The models, webhooks and plugins of all policies."""
+    """The models and webhooks of all policies."""
 
 
 SERVICE_RUNBOOK = {

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +31,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView, shown_setting
-from context_node.contexts.compaction.compactors import Compactor, Plugin, Summarize, Webhook
+from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.contexts.shard.commands import (
     Defaults,
@@ -82,7 +81,6 @@ class NamedPolicies(Operations):
         shard did not take it.
         """
         compactor = parse_strategy(request.strategy, request.config).compactor
-        _check_plugin(compactor)
         if request.checks_key:
             _check_key(compactor, self.compactor_keys_dir)
         check_numbers(
@@ -229,18 +227,6 @@ def check_total_size(system: Replica, records: list[PolicyRecord]) -> None:
 def _lacks(replica: Replica, record: PolicyRecord) -> bool:
     present = replica.machine.policies.get(record.name)
     return present is None or present.record.generation < record.generation
-
-
-def _check_plugin(compactor: Compactor | None) -> None:
-    """Raises `InvalidPolicy` for a plugin that this node does not have."""
-    if isinstance(compactor, Plugin):
-        names = sorted(entry_points(group="contextstore.strategies").names)
-        if compactor.name not in names:
-            raise InvalidPolicy(
-                f"No plugin {compactor.name!r} is installed; this node has"
-                f" {', '.join(names) or 'none'}. Install its package on every node.",
-                field="config.name",
-            )
 
 
 def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:

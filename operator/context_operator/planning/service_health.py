@@ -77,7 +77,7 @@ SERVICES = {
         "SummariesHealthy",
         lambda _: True,  # Apps can create policies through the API.
         "",
-        "No summary model, webhook or plugin keeps failing.",
+        "No summary model or webhook keeps failing.",
         "Windows lose their oldest turns instead of getting summaries.",
     ),
 }

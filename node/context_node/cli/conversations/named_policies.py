@@ -57,7 +57,7 @@ class ExportedPolicies:
 
 class ImportedPolicies:
     """Creates the policies that the cluster lacks. With `is_trusted`, also those that make nodes
-    call an endpoint or run a plugin. `say` gets a sentence for each."""
+    call an endpoint. `say` gets a sentence for each."""
 
     def __init__(self, client: AsyncStore, say: Callable[[str], None], *, is_trusted: bool) -> None:
         self._client = client

@@ -56,7 +56,7 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The newest run of a `summarize`, `webhook`, `plugin` or `worker` policy. A `running` one ends
+    """The newest run of a `summarize`, `webhook` or `worker` policy. A `running` one ends
     at `until`. `failures` counts those since the last success; until `retry_at` no run begins."""
 
     state: Literal["running", "done", "failed"]

@@ -1,4 +1,4 @@
-"""The compactors outside the state machine (a model, a webhook, a plugin or a worker): their
+"""The compactors outside the state machine (a model, a webhook or a worker): their
 configurations and their runs.
 
 The state machine treats all of them as `manual`: it evicts above the budget only. The leader of a
@@ -55,7 +55,7 @@ class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only
     """Whether a program of the user asks for the work. The node runs all others itself."""
 
     def address(self) -> str:
-        """What its failures have in common: the endpoint that it calls, or its name."""
+        """What its failures have in common: the endpoint that it calls."""
         return ""
 
     def check(self, field: str) -> None:
@@ -107,25 +107,6 @@ class Webhook(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
         _check_key(self.key, f"{field}.key")
 
 
-class Plugin(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A replacement by a Python function that is installed on the nodes."""
-
-    name: str
-    """Its name in the entry-point group `contextstore.strategies`."""
-    config: dict[str, Any] = {}
-
-    def address(self) -> str:
-        return f"plugin {self.name}"
-
-    def check(self, field: str) -> None:
-        Compactor.check(self, field)
-        if _NAME.fullmatch(self.name) is None:
-            # Anything else could name a function that is no plugin.
-            raise InvalidPolicy(
-                f"{field}.name must be the name of an installed plugin.", field=f"{field}.name"
-            )
-
-
 class WorkerCompactor(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A replacement by a program that asks for work: `GET /v1/compactions`."""
 
@@ -137,7 +118,6 @@ class WorkerCompactor(Compactor, frozen=True, forbid_unknown_fields=True, kw_onl
 COMPACTORS: dict[str, type[Compactor]] = {
     "summarize": Summarize,
     "webhook": Webhook,
-    "plugin": Plugin,
     "worker": WorkerCompactor,
 }
 """By the name of the strategy."""

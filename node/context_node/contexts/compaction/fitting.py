@@ -205,7 +205,7 @@ class Replay:
         part = PartInfo(TEXT, "text", max(0, size - MESSAGE_OVERHEAD_TOKENS))
         covers = choice.first, choice.last
         summary = summary_item(covers, SUMMARY % size, "user", size, (part,), (0, 0))
-        gone = items_in(window.items, *covers, last_seq).inside
+        gone = items_in(window.items, *covers, last_seq)
         position = window.items.index(gone[0])
         left = {id(item) for item in gone}
         window.items[position] = summary

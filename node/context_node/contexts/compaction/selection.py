@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from context_node.contexts.compaction.plan import Plan, is_above_trigger, share
 from context_node.contexts.window.blocks import has_blocks, without_blocks
-from context_node.contexts.window.items import SUMMARY, SYSTEM_ROLES, Item
+from context_node.contexts.window.items import SUMMARY, Item
 from context_node.contexts.window.ranges import Range, Spans, merged, without
 from context_node.contexts.window.units import Analysis, Unit, link
 from context_node.contexts.window.window import Window
@@ -84,23 +84,12 @@ def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, lis
     return first, [each for each in missing if each[0] < end]
 
 
-class RangeItems(NamedTuple):
-    """The items of a window that a compactor gets for a range."""
-
-    prefix: list[Item]
-    """The system messages at the beginning of the window. They stay."""
-    inside: list[Item]
-    """The items that a replacement of the range removes."""
-
-
-def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> RangeItems:
-    """The items for the range [first, last]. `last_seq` is the newest seq of the context. Blocks
-    are left out: an erasure would not find their quotes in a summary."""
+def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> list[Item]:
+    """The items that a replacement of the range [first, last] removes. `last_seq` is the newest seq
+    of the context. Blocks are left out: an erasure would not find their quotes in a summary."""
     items = without_blocks(items)
-    links = link(items)
-    inside = Spans.of(items, links, last_seq).positions_inside(first, last)
-    prefix = [item for item in items if item.in_prefix_itself and item.role in SYSTEM_ROLES]
-    return RangeItems(prefix, [items[position] for position in sorted(inside)])
+    inside = Spans.of(items, link(items), last_seq).positions_inside(first, last)
+    return [items[position] for position in sorted(inside)]
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:

@@ -2,7 +2,7 @@
 
 `parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
 `Strategy`, which compaction runs when commands are applied. Each strategy has a revision number.
-Its behaviour changes only with a new revision. `summarize`, `webhook`, `plugin` and `worker` run
+Its behaviour changes only with a new revision. `summarize`, `webhook` and `worker` run
 outside (`compactors`), so here they only have their configuration checked.
 """
 
@@ -193,13 +193,18 @@ STRATEGY_NAMES = tuple(sorted(_CONFIGS))
 DEFAULT_STRATEGY = Strategy()
 """`last_n` without a limit, for contexts without a policy."""
 
+_INSTEAD = {
+    "plugin": "serve your function over HTTP, and use 'webhook'",
+}
+"""What to write instead of a name that is no strategy."""
+
 
 def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") -> Strategy:
     """The strategy with this name and config. Raises `InvalidPolicy` with the path of the invalid
     field and the valid values."""
     if name not in _CONFIGS:
-        names = ", ".join(STRATEGY_NAMES)
-        raise InvalidPolicy(f"There is no strategy {name!r}; use one of {names}.", field="strategy")
+        advice = _INSTEAD.get(name, f"use one of {', '.join(STRATEGY_NAMES)}")
+        raise InvalidPolicy(f"There is no strategy {name!r}; {advice}.", field="strategy")
     parsed = _convert(_CONFIGS[name], config, field)
     if isinstance(parsed, Compactor):
         parsed.check(field)

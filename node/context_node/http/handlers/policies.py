@@ -195,13 +195,13 @@ def _shown(call: Call, view: NamedPolicyView) -> NamedPolicyView:
 
 def _redacted(config: dict[str, Any]) -> dict[str, Any]:
     """A config without the fields that may hold an endpoint's credentials: the path and query of
-    a URL, the parameters of a model's request, and a plugin's own config."""
+    a URL, and the parameters of a model's request."""
     shown = dict(config)
     for name in shown.keys() & {"url", "endpoint"}:
         parts = urlsplit(shown[name])
         shown[name] = f"{parts.scheme}://{parts.netloc}/{REDACTED}"
-    for name in shown.keys() & {"parameters", "config"}:
-        shown[name] = dict.fromkeys(shown[name], REDACTED)
+    if "parameters" in shown:
+        shown["parameters"] = dict.fromkeys(shown["parameters"], REDACTED)
     return shown
 
 

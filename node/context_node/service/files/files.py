@@ -92,7 +92,7 @@ AHEAD_FILES_MAX = 4
 """The beginnings of so many files are read together, because object storage responds slowly."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
-"""Size of the base64 of a range above which a webhook or a plugin gets references."""
+"""Size of the base64 of a range above which a webhook gets references."""
 
 CORRUPT_FILES_MAX = 10_000
 """Number of corrupt files that a node remembers. Another one takes the place of the oldest."""
