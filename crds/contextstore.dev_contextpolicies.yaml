@@ -44,7 +44,7 @@ spec:
               type: object
               required: [clusterRef, strategy]
               x-kubernetes-validations:
-                - rule: "!has(self.targetRatio) || self.targetRatio < (has(self.triggerRatio) ? self.triggerRatio : self.strategy in ['manual', 'summarize', 'webhook', 'worker'] ? 0.7 : 1.0)"
+                - rule: "!has(self.targetRatio) || self.targetRatio < (has(self.triggerRatio) ? self.triggerRatio : self.strategy in ['manual', 'summarize', 'webhook'] ? 0.7 : 1.0)"
                   message: targetRatio must be below triggerRatio (by default 1, and 0.7 for manual and your own), or compaction would have no effect
                 - rule: (self.strategy == 'summarize') == has(self.summarize) && (self.strategy == 'webhook') == has(self.webhook)
                   message: the strategies summarize and webhook need the field of that name, and the others must not have it
@@ -65,7 +65,7 @@ spec:
                 strategy:
                   description: Strategy that compacts a window, described in docs/using/policies.md.
                   type: string
-                  enum: [last_n, agent, skip_parts, clear_tool_results, clear_media, semantic, pipeline, manual, summarize, webhook, worker]
+                  enum: [last_n, agent, skip_parts, clear_tool_results, clear_media, semantic, pipeline, manual, summarize, webhook]
                 config:
                   description: Settings of the strategy, described in docs/using/policies.md.
                   type: object
@@ -168,7 +168,7 @@ spec:
                   minimum: 1
                   maximum: 10000000
                 triggerRatio:
-                  description: Compaction starts above this share of the budget. The default is 1, and 0.7 for manual, summarize, webhook and worker.
+                  description: Compaction starts above this share of the budget. The default is 1, and 0.7 for manual, summarize and webhook.
                   type: number
                   minimum: 0.01
                   maximum: 1

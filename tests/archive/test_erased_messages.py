@@ -105,7 +105,7 @@ def urls(versions: dict[str, int]) -> Iterator[str]:
     """Each GET route for each context, with all formats, branches and versions that it takes."""
     values = {"message_id": "secret", "sha256": hashlib.sha256(FILE).hexdigest(), "name": "none"}
     for route in all_routes():
-        if route.method != "GET" or route.name in ("takeCompactions", "getOpenapi"):
+        if route.method != "GET" or route.name == "getOpenapi":
             continue
         fields = getattr(route.query, "__struct_fields__", ())
         for name, version in versions.items():

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from aiohttp import web
 
-from compactors.test_workers import submit, take
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint
 from support.machine.waiting import until
@@ -48,16 +47,16 @@ async def test_a_summary_of_a_purged_context_never_reaches_the_next_one_with_its
         assert "compaction" not in await node.shown("c0")
 
 
-async def test_the_response_of_a_worker_is_for_one_context_only(tmp_path: Path) -> None:
+async def test_a_replacement_by_hand_is_for_one_incarnation_only(tmp_path: Path) -> None:
     async with compacting_node(tmp_path) as node:
-        await node.policy("worker", {})
+        await node.policy("manual", {})
         await node.context("c")
-        await node.talk("c", 16)
-        (task,) = await take(node, "?wait_s=20")
+        incarnation = (await node.shown("c"))["incarnation"]
         await node.api.call("DELETE", "/v1/contexts/c?purge=true")
-        await node.context("c", 8000)
-        await node.talk("c", 20)
-        assert await submit(node, task, "They said words.") == 409
+        await node.context("c")
+        await node.talk("c", 2)
+        body = {"covers": [1, 2], "replacement": [], "if_incarnation": incarnation}
+        assert (await node.api.call("POST", "/v1/contexts/c/compact", body)).status == 409
 
 
 async def test_deleted_contexts_say_nothing_about_the_endpoint(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from context_node.replication.shard_directory import ShardDirectory
 def test_contexts_that_wait_for_a_slot_are_ready_in_order_when_their_endpoint_has_one() -> None:
     due = DueContexts(ShardDirectory(1))
     for name, address in (("a", "slow"), ("b", "full"), ("c", "full")):
-        due.add((0, name), is_for_worker=False)
+        due.add((0, name))
         waiting = due.get((0, name))
         assert waiting is not None
         waiting.address, waiting.at_ms = address, 1_000
@@ -17,4 +17,4 @@ def test_contexts_that_wait_for_a_slot_are_ready_in_order_when_their_endpoint_ha
 
 
 def _ready(due: DueContexts, *full: str) -> list[Key]:
-    return [key for key, _ in due.ready(500, is_for_worker=False, full=full)]
+    return [key for key, _ in due.ready(500, full=full)]

@@ -16,7 +16,6 @@ from context_node.contexts.api.requests import (
     PutContext,
     PutPolicy,
     ReadWindow,
-    TakeRanges,
 )
 from context_node.replication.shards import shard_for
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
@@ -118,29 +117,6 @@ def test_a_result_reaches_the_new_leader_after_a_transfer(tmp_path: Path) -> Non
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        await cluster.stop()
-
-    run(check())
-
-
-def test_any_node_gives_workers_the_ranges_of_all_shards(tmp_path: Path) -> None:
-    async def check() -> None:
-        cluster = await TestCluster(tmp_path, clock=now_ms).start(3)
-        await cluster.nodes[0].service.policies.put_policy("p", PutPolicy("worker", {}))
-        names = {f"c{number}" for number in range(6)}
-        for name in names:
-            await fill(cluster.nodes[0], name)
-        taken: list[str] = []
-
-        async def is_complete() -> bool:
-            found = await cluster.nodes[1].service.compactions.take_ranges(
-                TakeRanges(limit=2, wait_s=1.0)
-            )
-            taken.extend(one.context_id for one in found)
-            return len(taken) >= len(names)
-
-        await until(is_complete)
-        assert sorted(taken) == sorted(names), "each range has one worker"
         await cluster.stop()
 
     run(check())

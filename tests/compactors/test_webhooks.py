@@ -10,7 +10,8 @@ import pytest
 from context_node.compactors.calls import RunError
 from context_node.compactors.replacements import decode_secret, signature
 from support.compactors.compacting_node import compacting_node
-from support.compactors.endpoints import endpoint, json_responder
+from support.compactors.endpoints import endpoint, json_responder, silence
+from support.machine.waiting import until
 from support.media import png
 
 REPLACEMENT = json_responder({"replacement": [{"role": "user", "content": "Before: words."}]})
@@ -74,3 +75,50 @@ async def test_a_webhook_gets_the_files_of_its_range(tmp_path: Path) -> None:
 
     first = hook.asked[0].body["data"]["messages"][0]
     assert first["parts"] == parts and "file_key" not in first
+
+
+async def test_a_deleted_policy_calls_nothing_and_windows_stay_in_their_budget(
+    tmp_path: Path,
+) -> None:
+    async with endpoint(REPLACEMENT) as hook, compacting_node(tmp_path) as node:
+        await node.policy("webhook", {"url": hook.url})
+        await node.context("c")
+        await node.delete_policy("c")
+        await node.talk("c", 24)
+        assert not hook.asked and (await node.window("c"))["used_tokens"] <= 1000
+
+        await node.policy("webhook", {"url": hook.url})
+        await node.talk("c", 8)
+        await node.summarised("c")
+
+
+@pytest.mark.parametrize(("turns", "unseen_tokens"), [(16, 0), (10, 400)])
+async def test_waiting_contexts_are_found_after_a_restart(
+    tmp_path: Path, turns: int, unseen_tokens: int
+) -> None:
+    """Also those that are above their trigger only by what a provider has reported."""
+    async with endpoint(silence) as hook:
+        async with compacting_node(tmp_path) as node:
+            await node.policy("webhook", {"url": hook.url})
+            await node.context("c")
+            await node.talk("c", turns)
+            used = (await node.window("c"))["used_tokens"]
+            usage = {"usage": {"input_tokens": used + unseen_tokens}, "used_tokens": used}
+            for _ in range(2):
+                assert (await node.api.call("POST", "/v1/contexts/c/usage", usage)).status == 200
+            if not unseen_tokens:  # A report alone begins no run.
+                await until(lambda: bool(hook.asked), "a run")
+        hook.respond = REPLACEMENT
+        async with compacting_node(tmp_path) as node:
+            await node.summarised("c")
+
+
+async def test_strategies_that_run_outside_need_a_named_policy(tmp_path: Path) -> None:
+    async with compacting_node(tmp_path) as node:
+        for strategy, config in (
+            ("webhook", {"url": "http://127.0.0.1:1/"}),
+            ("summarize", {"endpoint": "http://127.0.0.1:1/", "model": "m"}),
+        ):
+            policy = {"strategy": strategy, "config": config}
+            refused = await node.api.call("PUT", "/v1/contexts/c", {"policy": policy})
+            assert (refused.status, refused.field) == (422, "policy.strategy")

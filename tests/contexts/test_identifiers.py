@@ -204,7 +204,7 @@ def test_w9_a_branch_has_only_its_own_identifiers() -> None:
 
 
 def test_a_summary_adds_to_the_list_and_a_removal_takes_from_it() -> None:
-    chat = Chat(2_000, Policy("worker", {"identifiers": True}))
+    chat = Chat(2_000, Policy("webhook", {"url": "https://a", "identifiers": True}))
     chat.say(TASK)
     take_steps(chat, range(1000, 1004)).rewrite(user(), covers=(2, 5))
     assert listed(chat.window()).endswith("order_id: A-1000, A-1001")

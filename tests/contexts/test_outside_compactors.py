@@ -162,7 +162,7 @@ class TestRuns:
         assert self.begin(shard) == Begun(4, 4)
 
     def overflow(self, shard: StoredShard) -> Context:
-        shard.put(strategy="worker")
+        shard.put(strategy="webhook", config=b'{"url":"https://a"}')
         for _ in range(7):
             shard.append(user(10), assistant(10))
         context = shard.context("c")
@@ -214,7 +214,7 @@ class TestRuns:
         ("webhook", {"url": "https://a", "max_tokens": 1}, "config.max_tokens"),
         ("webhook", {"url": "https://a", "timeout_s": 0}, "config.timeout_s"),
         ("webhook", {"url": "https://a", "runs_per_hour": 0}, "config.runs_per_hour"),
-        ("worker", {"timeout": 1}, "config"),
+        ("webhook", {"url": "https://a", "timeout": 1}, "config"),
     ],
 )
 def test_an_invalid_configuration_names_its_field(

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from context_node.contexts.compaction.compactors import WorkerCompactor
+from context_node.contexts.compaction.compactors import Webhook
 from context_node.contexts.compaction.fitting import Replay, Stopped
 from context_node.contexts.compaction.plan import Plan, Strategy
 from context_node.contexts.window.items import SUMMARY
@@ -54,7 +54,7 @@ def test_w1_a_compactor_outside_leaves_a_replacement_of_its_maximum_size() -> No
         shard.append(user(15), assistant(25))
     context = shard.context("c")
     assert context is not None
-    strategy = Strategy(manual=True, compactor=WorkerCompactor(max_tokens=50))
+    strategy = Strategy(manual=True, compactor=Webhook(url="https://example.com", max_tokens=50))
     plan = Plan(400, 0.7, 0.5, strategy, 10_000)
     replay = Replay(context.window.items, plan)
     summary, *rest = replay.window.items
@@ -75,7 +75,8 @@ def test_the_summary_of_earlier_turns_survives_a_long_turn_of_tool_calls() -> No
         shard.append(Message("tool", (("result", f"c{number}", 260),)))
     context = shard.context("c")
     assert context is not None
-    plan = Plan(1000, 0.7, 0.5, Strategy(manual=True, compactor=WorkerCompactor()), 10_000)
+    strategy = Strategy(manual=True, compactor=Webhook(url="https://example.com"))
+    plan = Plan(1000, 0.7, 0.5, strategy, 10_000)
     earlier, question, later, *_ = Replay(context.window.items, plan).window.items
     assert (earlier.kind, earlier.seq, earlier.to_seq) == (SUMMARY, 1, 24)
     assert (question.seq, later.kind, later.seq) == (25, SUMMARY, 26)

@@ -47,6 +47,8 @@ def ui_steps(*outputs: Any) -> Json:
 
 
 def chat_of(budget: int, *messages: Json, strategy: str = "last_n", **config: Any) -> Chat:
+    if strategy == "webhook":
+        config["url"] = "https://example.com"
     chat = Chat(budget, Policy(strategy, config))
     for message in messages:
         chat.say(message)
@@ -361,7 +363,7 @@ def commands(count: int, output: int = 400) -> list[Json]:
     return [says("assistant", 40), says("user", output)] * count
 
 
-@pytest.mark.parametrize("strategy", ["last_n", "clear_tool_results", "worker"])
+@pytest.mark.parametrize("strategy", ["last_n", "clear_tool_results", "webhook"])
 def test_keep_first_keeps_the_task(strategy: str) -> None:
     run = [says("system", 50), says("user", 300), *commands(12)]
     assert 2 not in chat_of(2_000, *run, strategy=strategy).seqs()
@@ -397,7 +399,7 @@ def test_an_output_is_shortened_before_the_task_and_the_task_only_if_it_must() -
 
 @pytest.mark.slow
 @pytest.mark.generated
-@pytest.mark.parametrize("strategy", ["last_n", "agent", "worker"])
+@pytest.mark.parametrize("strategy", ["last_n", "agent", "webhook"])
 def test_w1_random_runs_fit_and_no_compaction_ends_below_half_of_its_target(strategy: str) -> None:
     for seed in range(examples(15)):
         rng = Random(seed)

@@ -23,6 +23,7 @@ def test_a_policy_resource_can_name_every_strategy() -> None:
     ("name", "advice"),
     [
         ("plugin", "use 'webhook'"),
+        ("worker", "use 'manual'"),
     ],
 )
 def test_the_error_for_a_former_strategy_says_what_to_write(name: str, advice: str) -> None:

@@ -89,18 +89,18 @@ async def test_s2_a_key_that_overloads_the_node_gets_503_while_others_and_probes
         assert admission.queue.held_bytes == 0
 
 
-async def test_long_polls_hold_no_memory_while_they_wait() -> None:
+async def test_streams_hold_no_memory_while_they_wait() -> None:
     admission = Admission(SMALL)
     async with http_api(admission=admission) as api:
-        polls = [
-            asyncio.create_task(api.get("/v1/compactions?wait_s=20")) for _ in range(2 * SEATS)
-        ]
-        await until(lambda: api.server.environment.metrics.in_flight == len(polls), "the polls")
+        await api.append("c1")
+        url, headers = f"{api.server.url}/v1/contexts/c1/stream", {"Accept": "text/event-stream"}
+        streams = [await api.session.get(url, headers=headers) for _ in range(2 * SEATS)]
+        assert {stream.status for stream in streams} == {200}
         assert (await api.append("c1")).status == 201
-        assert (admission.queue.held_bytes, admission.queue.waiting) == (0, 0)
-        for poll in polls:
-            poll.cancel()
-        await asyncio.wait(polls)
+        queue = admission.queue
+        await until(lambda: (queue.held_bytes, queue.waiting) == (0, 0), "the end of the replays")
+        for stream in streams:
+            stream.close()
 
 
 async def test_a_client_that_does_not_read_is_disconnected_once_others_need_its_memory(

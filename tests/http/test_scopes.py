@@ -35,7 +35,7 @@ POLICIES = {
         "model": "m",
         "parameters": {"api_key": CREDENTIAL},
     },
-    "worker": {},
+    "manual": {},
 }
 QUESTION = {"id": "m-1", "role": "user", "content": CONTENT}
 MORE_REQUESTS: dict[str, list[tuple[str, Any]]] = {
@@ -48,7 +48,6 @@ MORE_REQUESTS: dict[str, list[tuple[str, Any]]] = {
     ],
     "getWindow": [("?explain=true", None), ("?at_version=1", None)],
     "previewPolicy": [("", {"context": "chat-1", "include_window": True})],
-    "takeCompactions": [("?wait_s=20", None)],
 }
 """Query and body of requests that may show more than the examples of the API reference do."""
 
@@ -97,11 +96,11 @@ async def say(api: Api, text: str) -> None:
 
 
 async def plant_markers(api: Api) -> None:
-    """Creates `chat-1`, whose window waits for a worker, and policies with credentials."""
+    """Creates `chat-1`, whose window needs a compaction, and policies with credentials."""
     for name, config in POLICIES.items():
         await write(api, "PUT", f"/policies/{name}", {"strategy": name, "config": config})
     await api.call("DELETE", "/v1/contexts/chat-1?purge=true", headers=key(ALL))
-    settings = {"policy": {"ref": "worker"}, "token_budget": 1125, "metadata": {"title": CONTENT}}
+    settings = {"policy": {"ref": "manual"}, "token_budget": 1125, "metadata": {"title": CONTENT}}
     settings |= {"instructions": CONTENT, "tools": [{"name": CONTENT}]}
     await write(api, "PUT", "/contexts/chat-1", settings)
     turns = [
@@ -155,7 +154,7 @@ async def test_s5_no_route_shows_a_key_more_than_its_scopes_allow(
     if scopes == "ticket":
         assert shown[CONTENT] == {"streamContext"}
     elif scopes == ALL:
-        assert shown[CONTENT] >= {"compactContext", "takeCompactions", "putContext", "getWindow"}
+        assert shown[CONTENT] >= {"compactContext", "putContext", "getWindow"}
         assert shown[CREDENTIAL] == {"getPolicy", "listPolicies"}
     assert bool(shown[CONTENT]) == ("read" in scopes or scopes == "ticket"), shown
     assert "admin" in scopes or not shown[CREDENTIAL], shown

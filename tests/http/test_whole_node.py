@@ -264,7 +264,8 @@ async def test_a_policy_is_tried_on_a_stored_or_given_conversation(tmp_path: Pat
         assert (first, [*range(last + 1, 31)]) == (1, shown)
         for name in ("used_tokens", "leaves", "summarized", "rewrites", "stable_share"):
             assert given.json["after"][name] == stored.json["after"][name]
-        await api.call("PUT", "/v1/policies/later", {"strategy": "worker"})
+        later = {"strategy": "webhook", "config": {"url": "https://example.com"}}
+        await api.call("PUT", "/v1/policies/later", later)
         asked = {"context": "c1", "policy": {"ref": "later"}, "token_budget": 100}
         tried = (await api.call("POST", path, asked)).json["after"]
         assert tried["summarized"] == tried["leaves"] != []

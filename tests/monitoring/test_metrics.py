@@ -25,7 +25,7 @@ async def total(node: NodeLife, name: str) -> float:
 def test_latency_is_that_of_the_requests_of_apps_that_do_not_wait() -> None:
     timed = {route.name: route.path for route in all_routes() if route.is_timed}
     assert {"appendMessages", "getWindow", "listContexts"} <= set(timed)
-    assert not {"streamContext", "exportContext", "takeCompactions", "getReady"} & set(timed)
+    assert not {"streamContext", "exportContext", "getReady"} & set(timed)
 
 
 @pytest.mark.parametrize("seed", range(2))

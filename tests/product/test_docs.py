@@ -101,16 +101,17 @@ def test_the_examples_of_the_agents_page_work(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_webhook_and_the_worker_of_the_policies_page_work(tmp_path: Path) -> None:
-    webhook, worker = blocks(page("using/policies.md"), "python")
+    worker, webhook = blocks(page("using/policies.md"), "python")
     assert len([line for line in webhook.splitlines() if line]) <= 15
     port = free_port()
     with running_node(tmp_path / "data", "--shards", "2") as node, ExitStack() as stack:
-        for name, code in (("webhook", webhook), ("worker", worker)):
+        for name, code in (("webhook", webhook), ("manual", worker)):
             config = {"url": f"http://127.0.0.1:{port}/"} if name == "webhook" else {}
             policy = {"strategy": name, "config": config}
             send(f"{node.url}/v1/policies/{name}", "PUT", policy)
             context = f"{node.url}/v1/contexts/{name}"
-            send(context, "PUT", {"token_budget": 1000, "policy": {"ref": name}})
+            chosen = {"ref": name} if name == "webhook" else policy
+            send(context, "PUT", {"token_budget": 1000, "policy": chosen})
             code = code.replace("http://127.0.0.1:4000", node.url).replace("8080", str(port))
             program = subprocess.Popen([sys.executable, "-c", code], stderr=subprocess.DEVNULL)
             stack.callback(program.wait)
@@ -122,7 +123,7 @@ def test_the_webhook_and_the_worker_of_the_policies_page_work(tmp_path: Path) ->
             def first_text(context: str = context) -> str:
                 return str(send(f"{context}/context")["messages"][0]["parts"][0]["text"])
 
-            wait_until(lambda: "arlier" in first_text(), f"a summary by the {name}")
+            wait_until(lambda: "arlier" in first_text(), f"a summary with {name}")
 
 
 def test_the_webhook_in_typescript_works() -> None:

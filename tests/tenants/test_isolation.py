@@ -4,7 +4,6 @@ import itertools
 import json
 from base64 import b64decode
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from typing import Any
 
@@ -91,10 +90,6 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
             for of in ({"messages": [QUESTION]}, {"context": "<own>"})
         ),
     ],
-    "takeCompactions": [
-        ("/v1/compactions?policy=<policy>", None),
-        ("/v1/compactions?limit=99", None),
-    ],
     "listContexts": [
         (f"/v1/contexts?status=any&order={order}&{query}", None)
         for order in ("id", "-updated_at", "-last_message_at")
@@ -133,11 +128,11 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
 @pytest.fixture(scope="module")
 def tenants(cluster: TenantCluster) -> list[Caller]:
     for prefix in PREFIXES:
-        policy = {"strategy": "worker", "instructions": marker(prefix)}
+        policy = {"strategy": "manual", "instructions": marker(prefix)}
         cluster.admin.call("PUT", f"/v1/policies/{prefix}policy", policy)
-    cluster.admin.call("PUT", "/v1/policies/worker", {"strategy": "worker"})
+    cluster.admin.call("PUT", "/v1/policies/shared", {"strategy": "manual"})
     found = [cluster.tenant(prefix, storage_bytes=2**30) for prefix in PREFIXES]
-    for tenant, name in itertools.product(found, ("worker", "{}policy")):
+    for tenant, name in itertools.product(found, ("shared", "{}policy")):
         body = {"policy": {"ref": name.format(tenant.prefix)}}
         for shard in range(SHARDS):
             path = f"/v1/contexts/{id_in_shard(f'{tenant.prefix}probe', shard)}"
@@ -155,11 +150,11 @@ def id_in_shard(beginning: str, shard: int) -> str:
 
 
 def plant(tenant: Caller) -> None:
-    """Create the tenant's <chat> again: it has an open message, and waits for a worker."""
+    """Create the tenant's <chat> again: it has an open message, and needs a compaction."""
     path, text = f"/v1/contexts/{id_in_shard(f'{tenant.prefix}chat', 0)}", marker(tenant.prefix)
     for one in (path, f"/v1/contexts/{id_in_shard(f'{tenant.prefix}fork', 0)}"):
         tenant.send("DELETE", f"{one}?purge=true")
-    settings = {"policy": {"ref": "worker"}, "token_budget": 1125, "instructions": text}
+    settings = {"policy": {"ref": "shared"}, "token_budget": 1125, "instructions": text}
     tenant.call("PUT", path, {**settings, "metadata": {"title": text, "kind": "chat"}})
     turns: list[Any] = [
         {"role": role, "content": f"{text} {'word ' * 20}"}
@@ -238,8 +233,6 @@ def test_s6_on_no_route_a_tenant_sees_or_changes_anything_of_another(
             assert sender.send(method, path, {}).status_code == 403, path
 
     assert everything(cluster.admin, victim.prefix) == before
-    taken = victim.call("GET", "/v1/compactions?limit=99&wait_s=20")["compactions"]
-    assert [one["context_id"] for one in taken] == [id_in_shard(f"{victim.prefix}chat", 0)]
 
 
 def test_s6_the_same_requests_work_for_a_tenants_own_data(
@@ -336,25 +329,6 @@ async def test_s6_streams_and_tickets_end_when_their_key_is_narrowed_or_revoked(
         assert b"key revoked" in await events.read()
         with pytest.raises(WSServerHandshakeError, match=r"40[13]"):
             await session.ws_connect(f"{urls[1]}?ticket={ticket}")
-
-
-def test_a_waiting_worker_gets_nothing_after_its_key_is_revoked(
-    cluster: TenantCluster, tenants: list[Caller]
-) -> None:
-    worker, url = cluster.tenant(PREFIXES[0]), cluster.urls[0]
-    tenants[0].send("DELETE", f"/v1/contexts/{id_in_shard('acme_chat', 0)}?purge=true")
-    tenants[0].call("GET", "/v1/compactions?limit=99")
-    with ThreadPoolExecutor(1) as pool:
-        path = f"{url}/v1/compactions?wait_s=20"
-        waiting = pool.submit(cluster.http.get, path, headers=worker.headers)
-        counted = f'contextstore_key_requests_total{{key="{worker.id}"}} 1.0'
-        wait_until(lambda: counted in cluster.http.get(f"{url}/metrics").text, "the worker")
-        cluster.change(worker, revoked="2026-01-01T00:00:00Z")
-        wait_until(lambda: worker.id not in cluster.http.get(f"{url}/metrics").text, "the reload")
-
-        plant(tenants[0])
-
-        assert waiting.result().status_code == 401
 
 
 def test_a_new_route_is_closed_to_keys_with_a_prefix() -> None:

@@ -267,7 +267,7 @@ def _compactors() -> list[Panel]:
     return [
         graph(
             "Waiting contexts",
-            "Windows that wait for a model, webhook or worker.",
+            "Windows that wait for a model or webhook.",
             "short",
             Line(series("compactions_due")),
         ),

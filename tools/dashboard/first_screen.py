@@ -105,7 +105,7 @@ def _speed() -> list[stat.Panel]:
         ),
         tile(
             "Latency p99",
-            "Of those requests, without streams, exports and long polls.",
+            "Of those requests, without streams and exports.",
             while_serving(f"{latency(0.99, over=NOW)} or vector({NONE})"),
             "s",
             {0: GREEN, 0.25: ORANGE, LATENCY_S_MAX: RED},
@@ -228,7 +228,7 @@ def _graphs() -> list[timeseries.Panel]:
         ),
         graph(
             "Latency",
-            "Without streams, exports and long polls. 0 without requests.",
+            "Without streams and exports. 0 without requests.",
             "s",
             Line(latency(0.5), "p50", without="no requests"),
             Line(latency(0.99), "p99", without="no requests"),

@@ -93,12 +93,12 @@ class ManualConfig(StrategyConfig, total=False):
 
 
 class CompactorConfig(StrategyConfig, total=False):
-    """The limits of `summarize`, `webhook` and `worker`."""
+    """The limits of `summarize` and `webhook`."""
 
     max_tokens: int
     """Maximum size of the replacement, 16 to 100,000; by default 1,000."""
     timeout_s: float
-    """Seconds for one run, 0.1 to 3,600; by default 60, and 300 for `worker`."""
+    """Seconds for one run, 0.1 to 3,600; by default 60."""
     runs_per_hour: int
     """Maximum for one context, 1 to 10,000; by default 30."""
 
@@ -200,22 +200,11 @@ class WebhookPolicy(_WithRecall):
     config: WebhookConfig
 
 
-class WorkerPolicy(_WithRecall):
-    strategy: Literal["worker"]
-    config: NotRequired[CompactorConfig]
-
-
 PipelineStep: TypeAlias = (
     LastNPolicy | ClearToolResultsPolicy | ClearMediaPolicy | SkipPartsPolicy | SemanticPolicy
 )
 """The policies that can also be a step of a pipeline."""
 Policy: TypeAlias = (
-    PipelineStep
-    | AgentPolicy
-    | PipelinePolicy
-    | ManualPolicy
-    | SummarizePolicy
-    | WebhookPolicy
-    | WorkerPolicy
+    PipelineStep | AgentPolicy | PipelinePolicy | ManualPolicy | SummarizePolicy | WebhookPolicy
 )
 """How a window is compacted."""

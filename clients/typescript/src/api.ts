@@ -471,8 +471,8 @@ export interface components {
         };
         /**
          * CompactionResponse
-         * @description The newest run of a `summarize`, `webhook` or `worker` policy. A `running` one ends
-         *         at `until`. `failures` counts those since the last success; until `retry_at` no run begins.
+         * @description The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
+         *         `failures` counts those since the last success; until `retry_at` no run begins.
          */
         CompactionResponse: {
             /** @enum {string} */

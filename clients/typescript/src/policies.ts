@@ -29,8 +29,7 @@ type Strategy =
   | { strategy: "pipeline"; config: PipelineConfig }
   | { strategy: "manual"; config?: ManualConfig }
   | { strategy: "summarize"; config: SummarizeConfig }
-  | { strategy: "webhook"; config: WebhookConfig }
-  | { strategy: "worker"; config?: CompactorConfig };
+  | { strategy: "webhook"; config: WebhookConfig };
 
 /** The policies that can also be a step of a pipeline. */
 export type PipelineStep =
@@ -108,11 +107,11 @@ export interface PipelineConfig extends StrategyConfig {
 /** The app compacts when a window has `needs_compaction`. */
 export type ManualConfig = StrategyConfig;
 
-/** The limits of `summarize`, `webhook` and `worker`. */
+/** The limits of `summarize` and `webhook`. */
 export interface CompactorConfig extends StrategyConfig {
   /** Maximum size of the replacement, 16 to 100,000; by default 1,000. */
   max_tokens?: number;
-  /** Seconds for one run, 0.1 to 3,600; by default 60, and 300 for `worker`. */
+  /** Seconds for one run, 0.1 to 3,600; by default 60. */
   timeout_s?: number;
   /** Maximum for one context, 1 to 10,000; by default 30. */
   runs_per_hour?: number;

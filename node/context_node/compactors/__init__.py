@@ -6,7 +6,7 @@ the state machine evicts, whatever a compactor does.
     compactors = Compactors(node.runs, compact, with_files, options, now_ms=…, jitter=…)
     await compactors.run()  # until cancelled
 
-`scheduler` notices the windows that must shrink, and reserves a range of one in the log. Then a
-user's worker takes the range, or `runner` asks a model or a webhook (`replacements`).
+`scheduler` notices the windows that must shrink, and reserves a range of one in the log. Then
+`runner` asks a model or a webhook (`replacements`).
 The pure part of compaction, which every replica applies, is `contexts.compaction`.
 """

@@ -195,7 +195,7 @@ class Compactors:
             return []
         waiting: defaultdict[str, list[Key]] = defaultdict(list)
         full = self._full_addresses()
-        for key, due in self._runs.due.ready(self._now_ms(), is_for_worker=False, full=full):
+        for key, due in self._runs.due.ready(self._now_ms(), full=full):
             if due.tenant is None:
                 due.tenant = self._tenant_of(key[1])
             if key not in self._busy:
@@ -213,7 +213,7 @@ class Compactors:
         """Shorten one context. Never raises."""
         began_s = self._loop.time()
         try:
-            run = await self._runs.begin(key, partial(self._pause_ms, key), is_deferrable=True)
+            run = await self._runs.begin(key, partial(self._pause_ms, key))
             if run is None:
                 return
             if key in self._paused:

@@ -11,9 +11,6 @@ history.
 A run reserves its range in the shard's log, so that no other node begins it too. Its result is
 written by `Writes.compact` like a rewrite by hand: for the range, and only if it was not
 rewritten since.
-
-A user's own worker takes a range for a limited time and responds with a rewrite of it
-(`POST /v1/contexts/{id}/compact`). Without a response in time, the next worker gets the range.
 """
 
 import asyncio
@@ -24,13 +21,10 @@ from functools import partial
 from typing import TypeVar, cast
 
 import msgspec
-from msgspec.structs import asdict
 
 from context_node.admission.scheduler import in_thread_if, next_slice
 from context_node.contexts.api.errors import ApiError, accepted
-from context_node.contexts.api.requests import TakeRanges
 from context_node.contexts.api.results import Begun
-from context_node.contexts.api.views import TakenRange
 from context_node.contexts.compaction.compactors import Compactor, next_run_ms
 from context_node.contexts.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_node.contexts.compaction.selection import (
@@ -74,8 +68,6 @@ Key = tuple[int, str]
 class Due:
     """A waiting context."""
 
-    is_for_worker: bool
-    """Whether a worker of the user takes it, not this node."""
     at_ms: int = 0
     """It is not looked at before this time."""
     seen_version: int = -1
@@ -139,11 +131,11 @@ class DueContexts:
         plan = context.plan or replica.machine.live_plan(context, 1 << 62)
         compactor = find_compactor(replica, context, plan)
         if compactor is not None and needs_run(context, plan):
-            self.add(key, is_for_worker=compactor.is_worker)
+            self.add(key)
 
-    def add(self, key: Key, *, is_for_worker: bool) -> None:
+    def add(self, key: Key) -> None:
         """Look at a context at once."""
-        self._due[key] = Due(is_for_worker)
+        self._due[key] = Due()
         self.wake()
 
     def drop(self, key: Key) -> None:
@@ -153,14 +145,12 @@ class DueContexts:
     def get(self, key: Key) -> Due | None:
         return self._due.get(key)
 
-    def ready(
-        self, now_ms: int, *, is_for_worker: bool, full: Container[str] = ()
-    ) -> Iterator[tuple[Key, Due]]:
+    def ready(self, now_ms: int, full: Container[str]) -> Iterator[tuple[Key, Due]]:
         """The contexts to look at now, the longest waiting ones first. Those that wait for a slot
         are among them as soon as their endpoint is not `full`."""
         for key, due in self._due.copy().items():
             is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
-            if is_ready and due.is_for_worker == is_for_worker:
+            if is_ready:
                 yield key, due
 
     def wake(self) -> None:
@@ -211,7 +201,7 @@ class DueContexts:
                 # A necessary condition, which needs no window.
                 is_above = meta.window.tokens > messages_budget(meta) * ratios.trigger
                 if strategy.compactor is not None and (is_above or meta.window.unsummarized):
-                    self.add((replica.shard, stored.id), is_for_worker=strategy.compactor.is_worker)
+                    self.add((replica.shard, stored.id))
 
 
 T = TypeVar("T")
@@ -238,19 +228,15 @@ FAILURE_MS = 15 * 60_000
 """Time for which a failure counts after its context has stopped waiting. Other waiting contexts try
 again sooner, and renew it."""
 
-TAKEN_BYTES_MAX = 16 << 20
-"""Size of the messages after which a worker gets no further range. A response that is too large for
-the connection between two nodes would be lost with all its ranges."""
-
-
 MESSAGES_PER_READ = 8
 
 ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMessage]]]
 """Reads messages of the history. Raises an `ApiError`."""
 
 
-class CompactorRun(TakenRange, frozen=True, kw_only=True):
-    """A range that one compactor must replace, with what only its node needs of it."""
+class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
+    """A range that a compactor must replace. Its replacement is valid if no message of the range
+    was rewritten after `version`."""
 
     key: Key
     name: str
@@ -259,10 +245,19 @@ class CompactorRun(TakenRange, frozen=True, kw_only=True):
     compactor: Compactor
     failures: int
     """Failed runs of the context since the last success."""
-
-    def for_worker(self) -> TakenRange:
-        """The range alone, which can be sent to another node."""
-        return msgspec.convert(asdict(self), TakenRange)
+    context_id: str
+    policy: str
+    covers: tuple[int, int]
+    version: int
+    incarnation: int
+    used_tokens: int
+    """What the range costs in the window."""
+    max_tokens: int
+    """The maximum size of the replacement."""
+    tokenizer: str
+    model: str
+    messages: bytes
+    """A JSON array."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,7 +271,7 @@ class Failure:
 
 
 class Scheduler:
-    """Begins and fails runs on the shards that this node leads, and gives ranges to workers."""
+    """Begins and fails runs on the shards that this node leads."""
 
     def __init__(
         self, store: ReplicaStore, rules: Rules, now_ms: Callable[[], int], read: ReadMessages
@@ -309,41 +304,16 @@ class Scheduler:
             if (policy := replica.machine.policies.get(name)) and not policy.record.deleted
         )
 
-    async def take(self, request: TakeRanges) -> list[TakenRange]:
-        """Reserve the ranges that are ready for a worker now, at most `request.limit`."""
-        taken: list[TakenRange] = []
-        for key, _ in self.due.ready(self._now_ms(), is_for_worker=True):
-            if is_full(taken, request.limit):
-                break
-            if self._is_wanted(key, request) and (run := await self.begin(key)) is not None:
-                taken.append(run.for_worker())
-        return taken
-
-    def _is_wanted(self, key: Key, request: TakeRanges) -> bool:
-        """Whether a context has the prefix and the policy that a worker asks for."""
-        if not key[1].startswith(request.prefix):
-            return False
-        if request.policy is None:
-            return True
-        replica = self._shards.held(key[0])
-        context = None if replica is None else replica.context(key[1])
-        return context is not None and context.meta.config.policy.ref == request.policy
-
     async def turn(self) -> None:
         """Wait until an entry for a run hardly delays the appends."""
         await self._store.next_batch(TURN_S)
 
     async def begin(
-        self,
-        key: Key,
-        pause_ms: Callable[[Compactor, bool], int] = lambda *_: 0,
-        *,
-        is_deferrable: bool = False,
+        self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
         """Reserve the range of a waiting context that must be replaced next. None if there is
         nothing to do now. `pause_ms` returns the time until the compactor may be used; 0 for
-        now. It also gets whether the context shows an error. With `is_deferrable` the reservation
-        waits for its `turn`."""
+        now. It also gets whether the context shows an error."""
         due = self.due.get(key)
         replica = self._shards.held(key[0])
         if due is None or replica is None or not replica.leads:
@@ -373,9 +343,8 @@ class Scheduler:
                 self.due.drop(key)
             due.seen_version = version
             return None
-        if is_deferrable:
-            await self.turn()
-            now_ms = self._time(replica)
+        await self.turn()
+        now_ms = self._time(replica)
         until_ms = now_ms + round(compactor.timeout_s * 1000) + WRITE_MS
         command = BeginRun(
             key[1], self._now_ms(), self._rules, choice[:2], until_ms, compactor.runs_per_hour
@@ -385,7 +354,7 @@ class Scheduler:
         except ApiError:
             return None
         due.at_ms = until_ms
-        run = await _read_run(key, meta, items, begun.number, choice, compactor, until_ms)
+        run = await _read_run(key, meta, items, begun.number, choice, compactor)
         current = replica.context(key[1])
         if current is None or current.meta.incarnation != run.incarnation:
             return None
@@ -449,8 +418,6 @@ class Scheduler:
             due.at_ms = next_ms
         elif replica.machine.is_hidden(context.id, context.meta):
             due.at_ms = now_ms + AGAIN_MS
-        elif compactor.is_worker != due.is_for_worker:
-            due.is_for_worker, due.at_ms = compactor.is_worker, 0
         elif pause := pause_ms(compactor, bool(run and run.error)):
             due.at_ms = now_ms + pause
         else:
@@ -489,12 +456,7 @@ class Scheduler:
         """The result is written. Look at the context again: it may need another run."""
         self._errors.pop(run.policy, None)
         if self.due.get(run.key) is not None:
-            self.due.add(run.key, is_for_worker=run.compactor.is_worker)
-
-
-def is_full(taken: Sequence[TakenRange], limit: int) -> bool:
-    """Whether a worker has as many ranges as one response may have."""
-    return len(taken) >= limit or sum(len(one.messages) for one in taken) >= TAKEN_BYTES_MAX
+            self.due.add(run.key)
 
 
 async def _read_run(
@@ -504,7 +466,6 @@ async def _read_run(
     number: int,
     choice: Choice,
     compactor: Compactor,
-    until_ms: int,
 ) -> CompactorRun:
     """The run with the messages of its range among `items`."""
     read = partial(_read_range, items, choice, meta.last_seq)
@@ -520,7 +481,6 @@ async def _read_run(
         covers=(choice.first, choice.last),
         version=meta.version,
         incarnation=meta.incarnation,
-        until_ms=until_ms,
         max_tokens=choice.result_tokens_max,
         tokenizer=meta.config.tokenizer,
         model=meta.config.model,

@@ -286,7 +286,7 @@ class HttpMetrics(Collector):
         durations = Histogram(
             f"{PREFIX}_request_duration_seconds",
             "Time from a request's headers to its response, by route. Without streams, exports,"
-            " long polls, probes and administration.",
+            " probes and administration.",
             ["route"],
             registry=environment.registry,
             buckets=BUCKETS_S,

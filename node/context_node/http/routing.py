@@ -110,9 +110,9 @@ class Route:
 
     @property
     def is_timed(self) -> bool:
-        """Whether its duration is a latency that apps see. That of a stream, an export or a long
-        poll is not, nor that of a probe, of the erasure of a user, or of administration, which
-        includes backups."""
+        """Whether its duration is a latency that apps see. That of a stream or an export is not,
+        nor that of a probe, of the erasure of a user, or of administration, which includes
+        backups."""
         is_long = self.is_stream or self.is_waiting or self.makes_room
         return self.scope in (Scope.READ, Scope.WRITE) and not (is_long or self.is_exempt)
 

@@ -369,7 +369,7 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
     counters = compactors.counters
     yield gauge(
         "compactions_due",
-        "Contexts whose window waits for a summary, a webhook or a worker.",
+        "Contexts whose window waits for a summary or a webhook.",
         len(due),
     )
     yield gauge("compactions_running", "Runs of compactors on this node.", counters.running)

@@ -273,7 +273,6 @@ class Node:
             histories=self.histories,
             preparer=preparer,
             cache=self.windows,
-            runs=self.runs,
             searcher=searcher,
             recall_timeout_s=options.recall_timeout_ms / 1000,
             router=router,

@@ -7,7 +7,6 @@ from typing import TypedDict
 from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
 from context_node.cluster.members import ShardMap
-from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
@@ -85,7 +84,6 @@ class Service:
         histories: HistoryReader,
         preparer: MessagePreparer,
         cache: WindowCache,
-        runs: Scheduler,
         searcher: Searcher,
         recall_timeout_s: float,
         router: OperationRouter | None,
@@ -128,7 +126,7 @@ class Service:
             random_bytes=random_bytes,
         )
         self.compactions = Compactions(
-            **common, writes=self.writes, loader=loader, runs=runs, preparer=preparer
+            **common, writes=self.writes, loader=loader, preparer=preparer
         )
         self.policies = NamedPolicies(
             **common, defaults=defaults, compactor_keys_dir=compactor_keys_dir

@@ -184,7 +184,6 @@ class LargestRequests:
         add("getTail", "", "deep", page, id="deep")
         add("getMessageById", "", "wide", "format=openai", id="wide", message_id="m1")
         add("createStreamTicket", "", "wide", id="wide")
-        add("takeCompactions", "", "worker", "limit=100&format=openai")
         rows = msgspec.msgpack.encode
         wants = {"type": "rows", "wants": [[ordinal] for ordinal in range(1, 257)]}
         add("readBackupPage", "", "deep", body=rows((0, wants, None)))
@@ -284,12 +283,6 @@ class LargestRequests:
             case "deep":  # A history of the largest messages.
                 yield _put(name, {**huge, "token_budget": WINDOW_TOKENS})
                 yield from self._appends(name, large)
-            case "worker":
-                policy = encode({"strategy": "worker", "token_budget": WINDOW_TOKENS})
-                yield Request("putPolicy", {"name": name}, body=policy)
-                for n in range(4):
-                    yield _put(f"worker-{n}", {"policy": {"ref": name}})
-                    yield from self._appends(f"worker-{n}", (next(large) for _ in range(4)))
             case "branches":
                 yield _append(name, encode({"message": _message("Hello.")}))
                 answers = [{**_parts("Hello again."), "parent": 1}] * 100

@@ -116,7 +116,6 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         contents = _fill(url)
         stack.enter_context(_open_stream(url))
         _open_stream(url).close()
-        assert call(f"{url}/v1/compactions?wait_s=2")[0] == 200
         backup = run_command("backup", "create", str(folder / "backups"), "--url", url)
         assert backup.returncode == 0, backup.stderr
         contents = {**contents, "Last backup": (None, "blue"), "Backups": ("On time", "green")}

@@ -72,7 +72,7 @@ def _roles(
 @click.option(
     "--trust-policies",
     is_flag=True,
-    help="Also create the file's policies that call a model, a webhook or a worker.",
+    help="Also create the file's policies that call a model or a webhook.",
 )
 @quiet_option
 @resumable

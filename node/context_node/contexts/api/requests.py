@@ -279,18 +279,6 @@ class ListContexts(msgspec.Struct, frozen=True):
     purged."""
 
 
-class TakeRanges(msgspec.Struct, frozen=True):
-    """Ask for ranges that a worker must replace. `limit` is in [1, 100]."""
-
-    limit: int = 1
-    wait_s: float = 0.0
-    """How long to wait for the first range."""
-    policy: str | None = None
-    """Only contexts with this policy."""
-    prefix: str = ""
-    """Only contexts whose ids begin with it."""
-
-
 class PutPolicy(msgspec.Struct, frozen=True):
     """Create or replace a named policy. `None` leaves the budget, ratios or tokenizer to the
     cluster's defaults. `instructions` and `tools` as in `PutContext`."""

@@ -56,8 +56,8 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The newest run of a `summarize`, `webhook` or `worker` policy. A `running` one ends
-    at `until`. `failures` counts those since the last success; until `retry_at` no run begins."""
+    """The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
+    `failures` counts those since the last success; until `retry_at` no run begins."""
 
     state: Literal["running", "done", "failed"]
     covers: list[Seq]
@@ -136,26 +136,6 @@ class ContextPage(NamedTuple):
 
     views: list[ContextView]
     next_cursor: str | None
-
-
-class TakenRange(msgspec.Struct, frozen=True):
-    """A range that a worker must replace until `until_ms`. Its replacement is valid if no message
-    of the range was rewritten after `version`."""
-
-    context_id: str
-    policy: str
-    covers: tuple[int, int]
-    version: int
-    incarnation: int
-    until_ms: int
-    used_tokens: int
-    """What the range costs in the window."""
-    max_tokens: int
-    """The maximum size of the replacement."""
-    tokenizer: str
-    model: str
-    messages: bytes
-    """A JSON array."""
 
 
 class NamedPolicyView(msgspec.Struct, frozen=True):

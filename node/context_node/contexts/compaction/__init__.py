@@ -6,8 +6,8 @@
 - `plan` has the trigger, the target and eviction, `strategies` the settings, and `edits` what each
   strategy does. `shortening` cuts messages that are too large. `kept_units` chooses the task and
   the results that stay.
-- `selection` chooses the range for a model, a webhook or a worker. `compactors` has their
-  settings and their runs. The package `context_node.compactors` makes the calls.
+- `selection` chooses the range for a model or a webhook. `compactors` has their settings and their
+  runs. The package `context_node.compactors` makes the calls.
 - `fitting` tries another plan on a window or a conversation, for reads and previews.
 - `explanations` says why a message left the window.
 

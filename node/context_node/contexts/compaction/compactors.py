@@ -1,7 +1,7 @@
-"""The compactors outside the state machine (a model, a webhook or a worker): their
-configurations and their runs.
+"""The compactors outside the state machine (a model or a webhook): their configurations and their
+runs.
 
-The state machine treats all of them as `manual`: it evicts above the budget only. The leader of a
+The state machine treats both as `manual`: it evicts above the budget only. The leader of a
 shard runs them, and their result comes back as a rewrite of a range.
 
 A `Run` says which range a compactor replaces now, and when it may begin again. It is replicated, so
@@ -10,7 +10,7 @@ range, with a reported failure, or at its deadline.
 """
 
 import re
-from typing import Any, ClassVar, Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -50,9 +50,6 @@ class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only
     """Time in which the compactor must respond, [0.1, 3600]."""
     runs_per_hour: int = 30
     """Maximum number of runs for one context in an hour, [1, 10_000]."""
-
-    is_worker: ClassVar[bool] = False
-    """Whether a program of the user asks for the work. The node runs all others itself."""
 
     def address(self) -> str:
         """What its failures have in common: the endpoint that it calls."""
@@ -107,18 +104,9 @@ class Webhook(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
         _check_key(self.key, f"{field}.key")
 
 
-class WorkerCompactor(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A replacement by a program that asks for work: `GET /v1/compactions`."""
-
-    timeout_s: float = 300.0
-
-    is_worker: ClassVar[bool] = True
-
-
 COMPACTORS: dict[str, type[Compactor]] = {
     "summarize": Summarize,
     "webhook": Webhook,
-    "worker": WorkerCompactor,
 }
 """By the name of the strategy."""
 

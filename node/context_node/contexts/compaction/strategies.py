@@ -2,8 +2,8 @@
 
 `parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
 `Strategy`, which compaction runs when commands are applied. Each strategy has a revision number.
-Its behaviour changes only with a new revision. `summarize`, `webhook` and `worker` run
-outside (`compactors`), so here they only have their configuration checked.
+Its behaviour changes only with a new revision. `summarize` and `webhook` run outside
+(`compactors`), so here they only have their configuration checked.
 """
 
 from collections.abc import Mapping
@@ -195,6 +195,7 @@ DEFAULT_STRATEGY = Strategy()
 
 _INSTEAD = {
     "plugin": "serve your function over HTTP, and use 'webhook'",
+    "worker": "use 'manual', and let your worker compact the windows that have needs_compaction",
 }
 """What to write instead of a name that is no strategy."""
 

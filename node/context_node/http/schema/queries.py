@@ -43,8 +43,6 @@ Name = Annotated[str, Meta(max_length=4096)]
 Text = Annotated[str, Meta(description="Any text. A message needs only one of its words.")]
 ResultLimit = Annotated[int, Meta(ge=1, le=100, description="Maximum number of results.")]
 
-WAIT_S_MAX = 25
-
 
 class NoQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A route without parameters."""
@@ -192,18 +190,6 @@ class NotesQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Names the tenant, for a key that can use several."""
     tokens: Annotated[int, Meta(ge=64, le=NOTES_TOKENS_MAX)] = 1_000
     """About how many tokens the notes have together."""
-
-
-class CompactionsQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    limit: Annotated[int, Meta(ge=1, le=100)] = 1
-    """Maximum number of ranges."""
-    wait_s: Annotated[int, Meta(ge=0, le=WAIT_S_MAX)] = 0
-    """How long to wait for the first range."""
-    policy: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """Only contexts with this policy."""
-    format: Format = "parts"
-    model: Annotated[str, Meta(max_length=200)] | None = None
-    """The model that will read the messages."""
 
 
 class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

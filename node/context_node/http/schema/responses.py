@@ -259,34 +259,6 @@ class TicketResponse(msgspec.Struct, frozen=True):
     expires_in_s: float
 
 
-class CompactionTask(msgspec.Struct, frozen=True):
-    """A range to replace until `until`, by `POST /v1/contexts/{context_id}/compact` with `covers`,
-    `if_version`, `if_incarnation` and `replacement`. The range costs `used_tokens`, and its
-    replacement may cost `max_tokens`. The messages are where the SDK of `format` expects them."""
-
-    context_id: str
-    policy: str
-    covers: list[Seq]
-    if_version: Version
-    if_incarnation: str
-    until: Timestamp
-    used_tokens: Count
-    max_tokens: Count
-    tokenizer: str
-    model: str | None
-    messages: list[JsonObject] | UnsetType = UNSET
-    system: str | list[JsonObject] | UnsetType = UNSET
-    input: list[JsonObject] | UnsetType = UNSET
-    contents: list[JsonObject] | UnsetType = UNSET
-    system_instruction: JsonObject | UnsetType | None = UNSET
-
-
-class CompactionsResponse(msgspec.Struct, frozen=True):
-    """Ranges for the worker that asked. No other worker gets them before their time is over."""
-
-    compactions: list[CompactionTask]
-
-
 class ErasureResponse(msgspec.Struct, frozen=True):
     """The receipt of one request. `contexts` includes the `forks` that do not match themselves.
     Unless it is `complete`, send the request again with `next_cursor`."""

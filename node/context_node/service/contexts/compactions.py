@@ -1,11 +1,7 @@
-"""Compacts windows on request, and shows what a policy would do, without writing.
-
-The users' own workers also get the ranges that they must replace here (`compactors/scheduler.py`).
-"""
+"""Compacts windows on request, and shows what a policy would do, without writing."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from threading import Event
@@ -16,11 +12,10 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_slices, next_slice, reserve_memory
-from context_node.compactors.scheduler import Scheduler, is_full
-from context_node.contexts.api.errors import ApiError, Overloaded, Unprocessable, accepted
-from context_node.contexts.api.requests import Compact, PreviewPolicy, TakeRanges
+from context_node.contexts.api.errors import Overloaded, Unprocessable, accepted
+from context_node.contexts.api.requests import Compact, PreviewPolicy
 from context_node.contexts.api.results import Rewritten
-from context_node.contexts.api.views import PolicyPreview, TakenRange, TrialResult
+from context_node.contexts.api.views import PolicyPreview, TrialResult
 from context_node.contexts.apply.checks import conflict, model_basis, window_basis
 from context_node.contexts.apply.switches import pinned_seqs
 from context_node.contexts.compaction.fitting import Replay
@@ -79,17 +74,13 @@ REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
 REPLAY_S = 20.0
 """Longest time for a replay. Thousands of tool results without a call would take minutes."""
 
-OTHERS_S = 0.5
-"""Interval at which a waiting worker's request asks the other nodes."""
-
 
 @dataclass(kw_only=True, eq=False)
 class Compactions(Operations):
-    """The operations that rewrite a window, preview that, or hand the work to a worker."""
+    """The operations that rewrite a window, or preview that."""
 
     writes: Writes
     loader: WindowLoader
-    runs: Scheduler
     preparer: MessagePreparer
     _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     """One replay at a time: each needs a processor, and all messages in memory."""
@@ -255,29 +246,6 @@ class Compactions(Operations):
             live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
             for row in rows
         )
-
-    async def take_ranges(self, request: TakeRanges) -> list[TakenRange]:
-        """At most `request.limit` ranges, from the leaders of all shards. Waits up to
-        `request.wait_s` for the first one."""
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + request.wait_s
-        while True:
-            taken = await self.runs.take(request)
-            for node in [] if self.router is None else self.router.other_leaders():
-                if is_full(taken, request.limit):
-                    break
-                with suppress(ApiError):  # its ranges wait for the next call
-                    remaining = replace(request, limit=request.limit - len(taken))
-                    taken += await self.take_ranges_on(node, remaining)
-            left_s = until_s - loop.time()
-            if taken or left_s <= 0:
-                return taken
-            await self.runs.due.changed(min(left_s, OTHERS_S))
-
-    @write(On.NODE)
-    async def take_ranges_on(self, node: int, request: TakeRanges) -> list[TakenRange]:
-        """The ranges of the shards that one node leads, without waiting."""
-        return await self.runs.take(request)
 
 
 def _check_replaced_files(
