@@ -65,7 +65,7 @@ spec:
                 strategy:
                   description: Strategy that compacts a window, described in docs/using/policies.md.
                   type: string
-                  enum: [last_n, agent, skip_parts, clear_tool_results, clear_media, semantic, pipeline, manual, summarize, webhook]
+                  enum: [last_n, agent, skip_parts, semantic, manual, summarize, webhook]
                 config:
                   description: Settings of the strategy, described in docs/using/policies.md.
                   type: object

@@ -70,7 +70,7 @@ export const SAMPLES: Sample[] = [
     settings: {
       token_budget: 900,
       metadata: { title: "An agent looks for a bug", team: "billing" },
-      policy: { strategy: "clear_tool_results", config: { keep_last: 1 } },
+      policy: { strategy: "last_n", config: { clear_tool_results: { keep_last: 1 } } },
     },
     messages: [
       { role: "system", content: "You are a careful engineer. Look before you change anything." },

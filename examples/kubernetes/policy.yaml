@@ -6,5 +6,6 @@ metadata:
   name: agents
 spec:
   clusterRef: {name: demo}
-  strategy: clear_tool_results
+  strategy: last_n
+  config: {clear_tool_results: true}
   tokenBudget: 32000

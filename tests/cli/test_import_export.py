@@ -281,7 +281,7 @@ def test_export_and_import_reproduce_the_contexts(node: RunningNode, tmp_path: P
         "--token-budget",
         "700",
     )
-    policy = {"strategy": "clear_tool_results", "config": {"keep_last": 1}}
+    policy = {"strategy": "last_n", "config": {"clear_tool_results": {"keep_last": 1}}}
     send(
         f"{node.url}/v1/contexts/chat-003", "PUT", {"metadata": {"team": "blue"}, "policy": policy}
     )

@@ -3,7 +3,16 @@
 import subprocess
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    Literal,
+    NamedTuple,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 import msgspec
 import pytest
@@ -11,18 +20,15 @@ import pytest
 from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction import strategies
 from context_node.contexts.compaction.compactors import COMPACTORS
-from contextstore.policies import PipelineStep, Policy
+from contextstore.policies import Policy
 from support.machine.missing import skip_outside_ci
 from support.nodes.typescript_client import CLIENT, build_client
 
 CONFIGS: dict[str, type[msgspec.Struct]] = {
     "last_n": strategies.LastNConfig,
     "agent": strategies.AgentConfig,
-    "clear_tool_results": strategies.ClearToolResultsConfig,
-    "clear_media": strategies.ClearMediaConfig,
     "skip_parts": strategies.SkipPartsConfig,
     "semantic": strategies.SemanticConfig,
-    "pipeline": strategies.PipelineConfig,
     "manual": strategies.ManualConfig,
     **COMPACTORS,
 }
@@ -33,19 +39,28 @@ class Field(NamedTuple):
     is_required: bool
 
 
-def server_fields(strategy: str) -> dict[str, Field]:
-    """The fields of a config. The clients have a narrower type for the steps of a pipeline."""
-    return {
-        each.encode_name: Field(
-            list[PipelineStep] if each.type == list[strategies.Step] else each.type, each.required
-        )
-        for each in msgspec.structs.fields(CONFIGS[strategy])
-    }
+def server_fields(struct: type[msgspec.Struct]) -> dict[str, Field]:
+    fields = msgspec.structs.fields(struct)
+    return {each.encode_name: Field(each.type, each.required) for each in fields}
 
 
 def client_fields(typed_dict: Any) -> dict[str, Field]:
     hints = get_type_hints(typed_dict)
     return {name: Field(hint, name in typed_dict.__required_keys__) for name, hint in hints.items()}
+
+
+def is_struct(hint: Any) -> bool:
+    return isinstance(hint, type) and issubclass(hint, msgspec.Struct)
+
+
+def shape(hint: Any) -> Any:
+    """A type in a form that is equal for a struct and a typed dict with the same fields."""
+    if get_origin(hint) in (Union, UnionType):
+        return [shape(each) for each in get_args(hint)]
+    if is_struct(hint) or is_typeddict(hint):
+        fields = server_fields(hint) if is_struct(hint) else client_fields(hint)
+        return {name: (shape(each.type), each.is_required) for name, each in fields.items()}
+    return hint
 
 
 def by_strategy(union: Any) -> dict[str, Any]:
@@ -64,20 +79,14 @@ def needs_config(strategy: str) -> bool:
     return bool(find_error(strategy, {}))
 
 
-def is_step(strategy: str) -> bool:
-    error = find_error("pipeline", {"strategies": [{"strategy": strategy}]})
-    return "part of a pipeline" not in error
-
-
 def test_python_has_the_strategies_of_the_server() -> None:
     assert set(by_strategy(Policy)) == set(CONFIGS) == set(strategies.STRATEGY_NAMES)
-    assert set(by_strategy(PipelineStep)) == set(filter(is_step, CONFIGS))
 
 
 @pytest.mark.parametrize("strategy", CONFIGS)
 def test_python_has_the_config_of_the_server(strategy: str) -> None:
     config = client_fields(by_strategy(Policy)[strategy])["config"]
-    assert client_fields(config.type) == server_fields(strategy)
+    assert shape(config.type) == shape(CONFIGS[strategy])
     assert config.is_required == needs_config(strategy)
 
 
@@ -87,20 +96,14 @@ def test_typescript_has_the_strategies_and_configs_of_the_server(tmp_path: Path)
         skip_outside_ci(missing)
     pairs = {
         'Policy["strategy"]': " | ".join(f'"{each}"' for each in strategies.STRATEGY_NAMES),
-        'PipelineStep["strategy"]': " | ".join(f'"{each}"' for each in filter(is_step, CONFIGS)),
     }
     for name in CONFIGS:
         policy = f'Extract<Policy, {{ strategy: "{name}" }}>'
-        fields = server_fields(name)
-        members = [
-            f"{key}{'' if field.is_required else '?'}: {to_typescript(field.type)}"
-            for key, field in fields.items()
-        ]
-        config = f"{{ {'; '.join(members)} }}"
+        config = to_typescript(CONFIGS[name])
         pairs[f'{policy}["config"]'] = config if needs_config(name) else f"{config} | undefined"
         pairs[f'keyof NonNullable<{policy}["config"]>'] = f"keyof {config}"
     lines = [
-        f'import type {{ PipelineStep, Policy }} from "{CLIENT}/src/policies.js";',
+        f'import type {{ Policy }} from "{CLIENT}/src/policies.js";',
         "type Same<A, B> = [A, B] extends [B, A] ? true : false;",
         *(f"true satisfies Same<{client}, {server}>;" for client, server in pairs.items()),
     ]
@@ -113,8 +116,12 @@ def test_typescript_has_the_strategies_and_configs_of_the_server(tmp_path: Path)
 
 def to_typescript(hint: Any) -> str:
     origin, arguments = get_origin(hint), get_args(hint)
-    if hint == PipelineStep:
-        return "PipelineStep"
+    if is_struct(hint):
+        members = [
+            f"{key}{'' if field.is_required else '?'}: {to_typescript(field.type)}"
+            for key, field in server_fields(hint).items()
+        ]
+        return f"{{ {'; '.join(members)} }}"
     if origin in (Union, UnionType):
         return " | ".join(map(to_typescript, arguments))
     if origin is Literal:

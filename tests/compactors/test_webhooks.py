@@ -122,3 +122,22 @@ async def test_strategies_that_run_outside_need_a_named_policy(tmp_path: Path) -
             policy = {"strategy": strategy, "config": config}
             refused = await node.api.call("PUT", "/v1/contexts/c", {"policy": policy})
             assert (refused.status, refused.field) == (422, "policy.strategy")
+
+
+async def test_messages_that_a_new_option_skips_are_not_sent(tmp_path: Path) -> None:
+    thought = {"role": "assistant", "parts": [{"type": "reasoning", "text": " hm" * 330}]}
+    question, answer = ({"role": role, "content": "Hi"} for role in ("user", "assistant"))
+    async with endpoint(silence) as hook, compacting_node(tmp_path) as node:
+        await node.policy("last_n", {})
+        await node.policy("webhook", {"url": hook.url, "skip_parts": {"kinds": ["reas"]}}, "hook")
+        await node.context("c", 8000)
+        for message in (question, thought, answer) * 2 + (question, answer, question, thought):
+            await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
+
+        settings = {"policy": {"ref": "hook"}, "token_budget": 1000}
+        await node.api.call("PUT", "/v1/contexts/c", settings)
+
+        seqs = [message["seq"] for message in (await node.window("c"))["messages"]]
+        assert seqs == [1, 3, 4, 6, 7, 8, 9, 10]
+        context = node.node.shards.replica_for("c").context("c")
+        assert context is not None and context.meta.window.unsummarized == ()

@@ -91,8 +91,8 @@ GOLDEN: list[tuple[Command, str]] = [
         SwitchBranch(
             "c", 1, RULES, NewHead(2, [], (StoredMessage(1, b"a", b"b"),), 5, 6), 7, 8, KEY
         ),
-        "9aa86272616e63682f31a163019401020304990290919501c40161c4016290c0050690c0c090070892a16bc4"
-        "106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
+        "9aa86272616e63682f31a1630194010203049a0290919501c40161c4016290c0050690c0c09090070892a16b"
+        "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
     ),
     (
         AppendMessages(

@@ -227,8 +227,10 @@ def test_w1_w4_w5_h8_lists_keep_the_promises_in_random_lives() -> None:
     with_list = 0
     for seed in range(examples(100)):
         rng, shard, erased = Random(seed), StoredShard(), list[str]()
-        name = rng.choice(("agent", "last_n", "manual", "clear_tool_results", "semantic"))
+        name = rng.choice(("agent", "last_n", "manual", "clearing", "semantic"))
         config = b"{}" if name == "semantic" and seed % 2 else b'{"identifiers":true}'
+        if name == "clearing":
+            name, config = "last_n", b'{"identifiers":true,"clear_tool_results":true}'
         shard.put(token_budget=rng.choice((250, 500)), strategy=name, config=config)
         before = shard.window()
         for _ in range(80):

@@ -13,7 +13,16 @@ from context_node.contexts.shard.context import Context
 from context_node.contexts.window.items import LIST
 from context_node.contexts.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
-from support.contexts.window_messages import RULES, Message, assistant, call, result, system, user
+from support.contexts.window_messages import (
+    RULES,
+    Message,
+    assistant,
+    call,
+    reasoning,
+    result,
+    system,
+    user,
+)
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import examples
 
@@ -168,6 +177,24 @@ class TestRuns:
         context = shard.context("c")
         assert context is not None and context.meta.window.unsummarized == ((1, 12),)
         return context
+
+    def test_what_an_option_removes_needs_no_run_and_ends_none(self) -> None:
+        shard = StoredShard()
+        config = b'{"url":"https://a","skip_parts":{"kinds":["reasoning"]},'
+        config += b'"clear_tool_results":{"keep_last":0}}'
+        shard.put(token_budget=1_000, strategy="webhook", config=config)
+        shard.append(user(), call("a"), result("a", tokens=500), reasoning(300), assistant())
+        shard.append(user())
+        context = shard.context("c")
+        assert context is not None and b"cleared]" not in shard.window_bytes()
+        version = context.meta.version
+        assert self.begin(shard, 5) == Begun(1, version)
+
+        shard.append(assistant(200))
+
+        assert shard.seqs() == [1, 2, 3, 5, 6, 7] and b"cleared]" in shard.window_bytes()
+        assert context.meta.window.unsummarized == ()
+        assert type(shard.rewrite(user(), covers=(1, 5), if_version=version)) is Rewritten
 
     def test_a_result_for_evicted_messages_makes_room_for_itself(self, shard: StoredShard) -> None:
         context = self.overflow(shard)

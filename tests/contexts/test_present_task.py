@@ -112,11 +112,12 @@ def skill(name: str, tokens: int = 500, tool: str = "load_skill") -> list[Json]:
 
 
 EXCLUDED = {"exclude_tools": ["load_skill", "note"]}
-CLEARING = {"strategy": "clear_tool_results", "config": EXCLUDED}
 POLICIES: list[tuple[str, dict[str, Any]]] = [
-    ("clear_tool_results", EXCLUDED),
+    ("last_n", {"clear_tool_results": EXCLUDED}),
+    ("last_n", {"clear_tool_results": EXCLUDED, "limit": 6}),
     ("agent", EXCLUDED),
-    ("pipeline", {"strategies": [CLEARING, {"strategy": "last_n", "config": {"limit": 6}}]}),
+    ("agent", {**EXCLUDED, "clear_tool_results": {"keep_last": 0}}),
+    ("webhook", {"clear_tool_results": EXCLUDED, "url": "https://example.com"}),
 ]
 
 

@@ -149,10 +149,11 @@ def test_a_call_above_the_budget_stays_whole_until_the_next_step() -> None:
     assert chat.seqs() == [1, 4] and checked(chat)
 
 
-@pytest.mark.parametrize("strategy", ["last_n", "agent", "clear_tool_results"])
-def test_no_strategy_changes_the_arguments_of_a_call(strategy: str) -> None:
+@pytest.mark.parametrize("clears", [False, True])
+@pytest.mark.parametrize("strategy", ["last_n", "agent"])
+def test_no_strategy_changes_the_arguments_of_a_call(strategy: str, clears: bool) -> None:
     input = {"path": "a", "text": words(600)}
-    chat = chat_of(2_000, says("user", 20), strategy=strategy)
+    chat = chat_of(2_000, says("user", 20), strategy=strategy, clear_tool_results=clears)
     for step in range(6):
         chat.say(calls(f"c{step}", input=input))
         chat.say(returns(f"c{step}", words(3_000 if step % 2 else 200)))
@@ -354,7 +355,7 @@ def test_w1_a_recount_counts_the_cuts_again() -> None:
 
 def test_clearing_takes_the_place_of_a_cut() -> None:
     steps = [each for name in "abc" for each in (calls(name), returns(name, words(20_000)))]
-    chat = chat_of(6_000, says("user", 100), *steps, strategy="clear_tool_results", keep_last=1)
+    chat = chat_of(6_000, says("user", 100), *steps, clear_tool_results={"keep_last": 1})
     assert shortened(checked(chat)) == [7] and chat.seqs() == list(range(1, 8))
 
 
@@ -363,7 +364,7 @@ def commands(count: int, output: int = 400) -> list[Json]:
     return [says("assistant", 40), says("user", output)] * count
 
 
-@pytest.mark.parametrize("strategy", ["last_n", "clear_tool_results", "webhook"])
+@pytest.mark.parametrize("strategy", ["last_n", "webhook"])
 def test_keep_first_keeps_the_task(strategy: str) -> None:
     run = [says("system", 50), says("user", 300), *commands(12)]
     assert 2 not in chat_of(2_000, *run, strategy=strategy).seqs()

@@ -1,8 +1,12 @@
 """The effect of each built-in strategy on a window, and the rejection of invalid configurations
 before they can reach the log (S1)."""
 
+import json
+from typing import Any
+
 import pytest
 
+from context_node.contexts.compaction.strategies import STRATEGY_NAMES
 from context_node.contexts.window.items import PLACEHOLDER_TOKENS
 from context_node.messages.parts import PLACEHOLDER_TEXT
 from support.contexts.window_messages import (
@@ -15,6 +19,12 @@ from support.contexts.window_messages import (
     user,
 )
 from support.disks.stored_shard import StoredShard, fill
+
+NEEDED_CONFIGS = {
+    "skip_parts": {"kinds": ["image"]},
+    "summarize": {"endpoint": "https://example.com", "model": "m"},
+    "webhook": {"url": "https://example.com"},
+}
 
 
 def types(shard: StoredShard) -> list[list[str]]:
@@ -182,6 +192,10 @@ class TestSkipParts:
         assert len(shard.seqs()) <= 5 and 5 not in shard.seqs()
 
 
+def clearing(**fields: Any) -> dict[str, Any]:
+    return {"strategy": "last_n", "config": json.dumps({"clear_tool_results": fields}).encode()}
+
+
 class TestClearToolResults:
     def messages(self) -> list[Message]:
         pairs = [message for name in "abcde" for message in (call(name), result(name, tokens=200))]
@@ -196,16 +210,14 @@ class TestClearToolResults:
         ]
 
     def test_old_results_become_placeholders_and_the_newest_stay(self, shard: StoredShard) -> None:
-        fill(shard, *self.messages(), token_budget=10_000, strategy="clear_tool_results")
+        fill(shard, *self.messages(), token_budget=10_000, **clearing())
         shard.put(token_budget=1_500, target_ratio=0.6)
         assert self.cleared(shard) == [3, 5]
         assert shard.window()["messages"][2]["token_count"] == 4 + PLACEHOLDER_TOKENS
         assert len(shard.seqs()) == 13
 
     def test_with_fewer_results_than_keep_last_none_is_cleared(self, shard: StoredShard) -> None:
-        config = b'{"keep_last":7}'
-        messages = self.messages()
-        fill(shard, *messages, token_budget=10_000, strategy="clear_tool_results", config=config)
+        fill(shard, *self.messages(), token_budget=10_000, **clearing(keep_last=7))
         shard.put(token_budget=1_500, target_ratio=0.6)
         assert self.cleared(shard) == []
 
@@ -213,8 +225,8 @@ class TestClearToolResults:
         messages = self.messages()
         messages[4] = Message("tool", (("failed", "b", 200),))
         messages[6] = result("c", tokens=200, pinned=True)
-        config = b'{"keep_last":0,"exclude_tools":["tool_a"]}'
-        fill(shard, *messages, token_budget=10_000, strategy="clear_tool_results", config=config)
+        config = clearing(keep_last=0, exclude_tools=["tool_a"])
+        fill(shard, *messages, token_budget=10_000, **config)
         shard.put(token_budget=1_450, target_ratio=0.69)
         assert self.cleared(shard) == [9, 11]
 
@@ -230,8 +242,7 @@ class TestClearToolResults:
             shard,
             *messages,
             token_budget=10_000,
-            strategy="clear_tool_results",
-            config=b'{"keep_last":0}',
+            **clearing(keep_last=0),
         )
         shard.put(token_budget=500)
         assert self.cleared(shard) == []
@@ -241,8 +252,7 @@ class TestClearToolResults:
             shard,
             *self.messages(),
             token_budget=10_000,
-            strategy="clear_tool_results",
-            config=b'{"clear_at_least":257}',
+            **clearing(clear_at_least=257),
         )
         shard.put(token_budget=1_500, target_ratio=0.6)
         assert self.cleared(shard) == []
@@ -251,8 +261,7 @@ class TestClearToolResults:
             again,
             *self.messages(),
             token_budget=10_000,
-            strategy="clear_tool_results",
-            config=b'{"clear_at_least":256}',
+            **clearing(clear_at_least=256),
         )
         again.put(token_budget=1_500, target_ratio=0.6)
         assert self.cleared(again) == [3, 5]
@@ -266,8 +275,7 @@ class TestClearToolResults:
             assistant(10),
             user(10),
             token_budget=10_000,
-            strategy="clear_tool_results",
-            config=b'{"keep_last":0}',
+            **clearing(keep_last=0),
         )
         shard.put(token_budget=400)
         message = shard.window()["messages"][1]
@@ -283,8 +291,7 @@ class TestClearToolResults:
         self, shard: StoredShard
     ) -> None:
         config = (
-            b'{"strategies":[{"strategy":"clear_tool_results","config":{"keep_last":1}},'
-            b'{"strategy":"skip_parts","config":{"kinds":["reasoning","opaque"]}}]}'
+            b'{"clear_tool_results":{"keep_last":1},"skip_parts":{"kinds":["reasoning","opaque"]}}'
         )
         thinking = Message("assistant", (("reasoning", 30), ("text", 6), ("opaque", 30)))
         fill(
@@ -293,7 +300,7 @@ class TestClearToolResults:
             thinking,
             user(10),
             token_budget=10_000,
-            strategy="pipeline",
+            strategy="last_n",
             config=config,
         )
         shard.put(token_budget=1_100, target_ratio=0.56)
@@ -303,34 +310,36 @@ class TestClearToolResults:
         assert shard.window_bytes() == before
 
     def test_the_history_keeps_results_that_a_window_cleared(self, shard: StoredShard) -> None:
-        fill(shard, *self.messages(), token_budget=10_000, strategy="clear_tool_results")
+        fill(shard, *self.messages(), token_budget=10_000, **clearing())
         shard.put(token_budget=1_500, target_ratio=0.6)
         shard.flush()
         assert b"cleared]" not in b"".join(body for body, _ in shard.messages.values())
 
 
-class TestPipeline:
-    CONFIG = (
-        b'{"strategies":[{"strategy":"clear_tool_results","config":{"keep_last":0}},'
-        b'{"strategy":"skip_parts","config":{"kinds":["reasoning"]}}]}'
-    )
+@pytest.mark.parametrize("strategy", STRATEGY_NAMES)
+class TestOptions:
+    def put(self, shard: StoredShard, strategy: str, *messages: Message) -> None:
+        config = {
+            "clear_tool_results": {"keep_last": 0},
+            "skip_parts": {"kinds": ["reasoning"]},
+            **NEEDED_CONFIGS.get(strategy, {}),
+        }
+        encoded = json.dumps(config).encode()
+        fill(shard, *messages, token_budget=10_000, strategy=strategy, config=encoded)
 
-    def test_it_stops_as_soon_as_the_target_is_met(self, shard: StoredShard) -> None:
-        thinking = Message("assistant", (("reasoning", 30), ("text", 6)))
-        messages = [user(10), call("a"), result("a", tokens=300), thinking, user(10)]
-        fill(shard, *messages, token_budget=10_000, strategy="pipeline", config=self.CONFIG)
-        shard.put(token_budget=450)
-        assert types(shard)[3] == ["reasoning", "text"]
-        shard.put(token_budget=200, target_ratio=0.6)
-        assert types(shard)[3] == ["text"]
+    def test_they_run_in_order_until_the_target_is_met(
+        self, shard: StoredShard, strategy: str
+    ) -> None:
+        thinking = Message("assistant", (("reasoning", 900), ("text", 6)))
+        messages = [user(10), call("a"), result("a", tokens=300), thinking, assistant(10), user(10)]
+        self.put(shard, strategy, *messages)
+        shard.put(token_budget=1_000)
+        assert shard.seqs() == [1, 2, 3, 4, 5, 6]
+        assert types(shard)[3] == ["text"] and b"cleared]" not in shard.window_bytes()
+        shard.put(token_budget=300)
+        assert shard.seqs() == [1, 2, 3, 4, 5, 6] and b"cleared]" in shard.window_bytes()
 
-    def test_eviction_is_always_last(self, shard: StoredShard) -> None:
-        fill(
-            shard,
-            *[user(10) for _ in range(9)],
-            token_budget=10_000,
-            strategy="pipeline",
-            config=self.CONFIG,
-        )
+    def test_eviction_is_always_last(self, shard: StoredShard, strategy: str) -> None:
+        self.put(shard, strategy, *[assistant(10) for _ in range(9)])
         shard.put(token_budget=60)
         assert shard.seqs() == [7, 8, 9]

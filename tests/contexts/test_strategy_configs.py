@@ -24,11 +24,38 @@ def test_a_policy_resource_can_name_every_strategy() -> None:
     [
         ("plugin", "use 'webhook'"),
         ("worker", "use 'manual'"),
+        ("clear_tool_results", '{"clear_tool_results": true}'),
+        ("clear_media", '{"clear_media": true}'),
+        ("pipeline", "the options skip_parts, "),
     ],
 )
 def test_the_error_for_a_former_strategy_says_what_to_write(name: str, advice: str) -> None:
     with pytest.raises(InvalidPolicy, match=advice):
         parse_strategy(name, {})
+
+
+def test_the_error_for_a_wrong_option_lists_its_fields() -> None:
+    with pytest.raises(InvalidPolicy, match="valid: an object with kinds, keep_last"):
+        parse_strategy("last_n", {"skip_parts": True})
+
+
+def test_a_checksum_covers_the_options_but_not_the_endpoint_or_the_prompt() -> None:
+    model = {"endpoint": "https://a", "model": "m"}
+    options: list[dict[str, Any]] = [
+        {},
+        {"keep_first": 1},
+        {"identifiers": True},
+        {"compress": "json"},
+        {"skip_parts": {"kinds": ["image"]}},
+        {"clear_media": True},
+        {"clear_tool_results": True},
+        {"clear_tool_results": {"keep_last": 1}},
+    ]
+    for name, config in (("last_n", {}), ("manual", {}), ("summarize", model)):
+        checksums = {parse_strategy(name, config | each).checksum for each in options}
+        assert len(checksums) == len(options), name
+    other = {"endpoint": "https://b", "model": "n", "prompt": "Be brief."}
+    assert len({parse_strategy("summarize", each).checksum for each in (model, other)}) == 1
 
 
 class TestParsing:
@@ -49,24 +76,22 @@ class TestParsing:
             ("skip_parts", {"kinds": "tool"}, "config.kinds"),
             ("skip_parts", {"kinds": ["a"], "skip_kinds": ["a"]}, "config.kinds"),
             ("skip_parts", {"kinds": ["a"], "keep_last": -1}, "config.keep_last"),
-            ("clear_tool_results", {"keep_last": -1}, "config.keep_last"),
-            ("clear_tool_results", {"clear_at_least": -1}, "config.clear_at_least"),
-            ("clear_tool_results", {"exclude_tools": [1]}, "config.exclude_tools[0]"),
-            ("clear_tool_results", {"limit": 3}, "config"),
             ("manual", {"limit": 3}, "config"),
-            ("pipeline", {}, "config"),
-            ("pipeline", {"strategies": []}, "config.strategies"),
-            ("pipeline", {"strategies": [{"strategy": "last_n"}] * 17}, "config.strategies"),
-            ("pipeline", {"strategies": [{"strategy": "manual"}]}, "config.strategies[0].strategy"),
-            (
-                "pipeline",
-                {"strategies": [{"strategy": "pipeline", "config": {"strategies": []}}]},
-                "config.strategies[0].strategy",
-            ),
-            (
-                "pipeline",
-                {"strategies": [{"strategy": "last_n", "config": {"limit": 0}}]},
-                "config.strategies[0].config.limit",
+            ("semantic", {"limit": 0}, "config.limit"),
+            ("agent", {"keep_first": 101}, "config.keep_first"),
+            *(
+                ("manual", {option: value}, f"config.{option}{field}")
+                for option, value, field in (
+                    ("clear_tool_results", {"keep_last": -1}, ".keep_last"),
+                    ("clear_tool_results", {"clear_at_least": -1}, ".clear_at_least"),
+                    ("clear_tool_results", {"exclude_tools": [1]}, ".exclude_tools[0]"),
+                    ("clear_tool_results", {"exclude_tools": [""]}, ".exclude_tools"),
+                    ("clear_tool_results", {"limit": 3}, ""),
+                    ("clear_media", {"keep_last": -1}, ".keep_last"),
+                    ("clear_media", 3, ""),
+                    ("skip_parts", True, ""),
+                    ("skip_parts", {"kinds": []}, ".kinds"),
+                )
             ),
         ],
     )
@@ -96,9 +121,9 @@ class TestParsing:
             "keep_last",
             "exclude_tools",
             "clear_at_least",
-            "strategies",
-            "strategy",
-            "config",
+            "skip_parts",
+            "clear_media",
+            "clear_tool_results",
         ]
     )
 
@@ -106,7 +131,7 @@ class TestParsing:
         name=st.sampled_from([*STRATEGY_NAMES, "summarize", "", "x"]),
         config=st.dictionaries(
             FIELDS | st.text(max_size=5),
-            JSON | st.lists(st.dictionaries(FIELDS, JSON, max_size=3), max_size=3),
+            JSON | st.dictionaries(FIELDS, JSON, max_size=3),
             max_size=4,
         ),
     )

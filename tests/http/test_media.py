@@ -362,7 +362,7 @@ async def test_a_summary_keeps_a_large_file_only_of_the_messages_that_it_replace
 
 @pytest.mark.slow
 async def test_clear_media_leaves_the_text_and_a_note_in_every_format(tmp_path: Path) -> None:
-    policy = {"strategy": "clear_media", "config": {"keep_last": 0}}
+    policy = {"strategy": "last_n", "config": {"clear_media": {"keep_last": 0}}}
     async with node_api(tmp_path, shards=1) as api:
         for number, (name, (format, sent)) in enumerate(CHATS.items()):
             chat = f"/v1/contexts/c{number}"
@@ -389,7 +389,7 @@ async def test_clear_media_leaves_the_text_and_a_note_in_every_format(tmp_path: 
 
 
 async def test_cleared_media_stays_cleared_after_a_recount_and_a_restart(tmp_path: Path) -> None:
-    policy = {"strategy": "clear_media", "config": {"keep_last": 2}}
+    policy = {"strategy": "last_n", "config": {"clear_media": {"keep_last": 2}}}
     settings = {"policy": policy, "token_budget": 4000, "target_ratio": 0.9}
     async with node_api(tmp_path, shards=1) as api:
         await api.call("PUT", CHAT, settings)

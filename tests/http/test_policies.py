@@ -16,7 +16,7 @@ async def test_invalid_policies_are_rejected(tmp_path: Path) -> None:
             {"strategy": "last_n", "config": {"limt": 3}},
             {"strategy": "last_n", "config": {"limit": "3"}},
             {"strategy": "skip_parts", "config": {"kinds": "x"}},
-            {"strategy": "pipeline", "config": {}},
+            {"strategy": "last_n", "config": {"skip_parts": {}}},
             {"strategy": "summarize"},
         ):
             for method, path, body in (

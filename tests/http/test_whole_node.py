@@ -215,7 +215,9 @@ async def test_responses_match_the_documented_types(tmp_path: Path) -> None:
     call = {"type": "tool_call", "tool_call_id": "t", "name": "f", "input": {}}
     async with node_api(tmp_path) as api:
         await api.call(
-            "PUT", "/v1/policies/p1", {"strategy": "clear_tool_results", "config": {"keep_last": 1}}
+            "PUT",
+            "/v1/policies/p1",
+            {"strategy": "last_n", "config": {"clear_tool_results": {"keep_last": 1}}},
         )
         await api.call("PUT", "/v1/contexts/c1", {"policy": {"ref": "p1"}, "metadata": {"a": None}})
         await appended(api, "c1", 3)

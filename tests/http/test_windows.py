@@ -141,7 +141,7 @@ async def test_w5_old_calls_lose_their_results_and_keep_their_arguments(tmp_path
         {"role": "user", "content": "Is it good?"},
     ]
     config = {"keep_last": 0}
-    policy = {"strategy": "clear_tool_results", "config": config}
+    policy = {"strategy": "last_n", "config": {"clear_tool_results": config}}
     async with node_api(tmp_path) as api:
         await api.call(
             "PUT", "/v1/contexts/c1", {"token_budget": 1750, "target_ratio": 0.95, "policy": policy}

@@ -125,7 +125,7 @@ def test_w7_every_format_sends_the_compressed_result_of_every_format(came_in: st
 
 
 def test_w1_a_compressed_result_is_cut_cleared_and_recounted() -> None:
-    chat = talk("toon", "clear_tool_results", keep_last=0)
+    chat = talk("toon", clear_tool_results={"keep_last": 0})
     before = result_in(chat)
     context = chat.context("c")
     assert context is not None

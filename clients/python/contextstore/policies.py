@@ -15,39 +15,24 @@ else:
     from typing_extensions import NotRequired, Required, TypedDict
 
 
-class StrategyConfig(TypedDict, total=False):
-    """The settings of all strategies."""
+class SkipPartsOption(TypedDict, total=False):
+    """The settings of `skip_parts`."""
 
-    keep_first: int
-    """Number of first messages that stay, without system messages; 0 (the default) to 100."""
-    identifiers: bool
-    """Whether the window keeps a list of the ids, paths and the like in what has left it."""
-    compress: Literal["json", "toon"] | None
-    """Tool results in the window become minified JSON, or the smaller of that and TOON."""
+    kinds: Required[list[str]]
+    """Prefixes of the types of the parts, such as `reasoning`."""
+    keep_last: int
+    """Number of newest messages that stay whole; by default 0."""
 
 
-class AgentConfig(TypedDict, total=False):
-    """Keeps the present task, and shortens old outputs before it removes steps."""
+class ClearMediaOption(TypedDict, total=False):
+    """The settings of `clear_media`."""
 
-    keep_first: int
-    """As in `StrategyConfig`."""
-    exclude_tools: list[str]
-    """Names of tools whose results stay, such as one that loads a skill."""
-    identifiers: bool
-    """As in `StrategyConfig`, but true by default."""
-    compress: Literal["json", "toon"] | None
-    """As in `StrategyConfig`."""
+    keep_last: int
+    """Number of newest parts with media that stay; by default 3."""
 
 
-class LastNConfig(StrategyConfig, total=False):
-    """Removes the oldest turns."""
-
-    limit: int | None
-    """Maximum number of messages, 1 to 1,000,000, without pinned prefix and last question."""
-
-
-class ClearToolResultsConfig(StrategyConfig, total=False):
-    """Replaces old results of tools with a placeholder."""
+class ClearToolResultsOption(TypedDict, total=False):
+    """The settings of `clear_tool_results`."""
 
     keep_last: int
     """Number of newest results that stay; by default 3."""
@@ -57,14 +42,39 @@ class ClearToolResultsConfig(StrategyConfig, total=False):
     """Nothing is cleared if that gains fewer tokens; by default 0."""
 
 
-class ClearMediaConfig(StrategyConfig, total=False):
-    """Replaces old images, files, sound and video with a note. The text around them stays."""
+class StrategyConfig(TypedDict, total=False):
+    """The settings of all strategies."""
 
-    keep_last: int
-    """Number of newest parts with media that stay; by default 3."""
+    keep_first: int
+    """Number of first messages that stay, without system messages; 0 (the default) to 100."""
+    identifiers: bool
+    """Whether the window keeps a list of the ids, paths and the like in what has left it."""
+    compress: Literal["json", "toon"] | None
+    """Tool results in the window become minified JSON, or the smaller of that and TOON."""
+    skip_parts: SkipPartsOption | None
+    """Leaves parts out of old messages before turns leave."""
+    clear_media: bool | ClearMediaOption
+    """Replaces old images, files, sound and video with a note before turns leave."""
+    clear_tool_results: bool | ClearToolResultsOption
+    """Replaces old results of tools with a placeholder before turns leave."""
 
 
-class SemanticConfig(StrategyConfig, total=False):
+class AgentConfig(StrategyConfig, total=False):
+    """Keeps the present task, and shortens old outputs before it removes steps. `identifiers` is
+    true by default."""
+
+    exclude_tools: list[str]
+    """Names of tools whose results stay, such as one that loads a skill."""
+
+
+class LastNConfig(StrategyConfig, total=False):
+    """Removes the oldest turns."""
+
+    limit: int | None
+    """Maximum number of messages, 1 to 1,000,000, without pinned prefix and last question."""
+
+
+class SemanticConfig(LastNConfig, total=False):
     """Removes the oldest turns, and keeps their best sentences as notes."""
 
 
@@ -79,13 +89,6 @@ class SkipPartsConfig(StrategyConfig, total=False):
     """Number of newest messages that stay whole; by default 0."""
     limit: int | None
     """As in `LastNConfig`."""
-
-
-class PipelineConfig(StrategyConfig, total=False):
-    """Runs several strategies until the window is small enough."""
-
-    strategies: Required[list["PipelineStep"]]
-    """From 1 to 16 steps, in order."""
 
 
 class ManualConfig(StrategyConfig, total=False):
@@ -147,7 +150,6 @@ class Recall(TypedDict, total=False):
 
 class _WithRecall(TypedDict, total=False):
     recall: Recall
-    """Not in the step of a pipeline."""
 
 
 class LastNPolicy(_WithRecall):
@@ -160,16 +162,6 @@ class AgentPolicy(_WithRecall):
     config: NotRequired[AgentConfig]
 
 
-class ClearToolResultsPolicy(_WithRecall):
-    strategy: Literal["clear_tool_results"]
-    config: NotRequired[ClearToolResultsConfig]
-
-
-class ClearMediaPolicy(_WithRecall):
-    strategy: Literal["clear_media"]
-    config: NotRequired[ClearMediaConfig]
-
-
 class SemanticPolicy(_WithRecall):
     strategy: Literal["semantic"]
     config: NotRequired[SemanticConfig]
@@ -178,11 +170,6 @@ class SemanticPolicy(_WithRecall):
 class SkipPartsPolicy(_WithRecall):
     strategy: Literal["skip_parts"]
     config: SkipPartsConfig
-
-
-class PipelinePolicy(_WithRecall):
-    strategy: Literal["pipeline"]
-    config: PipelineConfig
 
 
 class ManualPolicy(_WithRecall):
@@ -200,11 +187,13 @@ class WebhookPolicy(_WithRecall):
     config: WebhookConfig
 
 
-PipelineStep: TypeAlias = (
-    LastNPolicy | ClearToolResultsPolicy | ClearMediaPolicy | SkipPartsPolicy | SemanticPolicy
-)
-"""The policies that can also be a step of a pipeline."""
 Policy: TypeAlias = (
-    PipelineStep | AgentPolicy | PipelinePolicy | ManualPolicy | SummarizePolicy | WebhookPolicy
+    LastNPolicy
+    | AgentPolicy
+    | SemanticPolicy
+    | SkipPartsPolicy
+    | ManualPolicy
+    | SummarizePolicy
+    | WebhookPolicy
 )
 """How a window is compacted."""

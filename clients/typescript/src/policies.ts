@@ -24,20 +24,13 @@ export interface Recall {
 }
 
 type Strategy =
-  | PipelineStep
+  | { strategy: "last_n"; config?: LastNConfig }
   | { strategy: "agent"; config?: AgentConfig }
-  | { strategy: "pipeline"; config: PipelineConfig }
+  | { strategy: "semantic"; config?: SemanticConfig }
+  | { strategy: "skip_parts"; config: SkipPartsConfig }
   | { strategy: "manual"; config?: ManualConfig }
   | { strategy: "summarize"; config: SummarizeConfig }
   | { strategy: "webhook"; config: WebhookConfig };
-
-/** The policies that can also be a step of a pipeline. */
-export type PipelineStep =
-  | { strategy: "last_n"; config?: LastNConfig }
-  | { strategy: "clear_tool_results"; config?: ClearToolResultsConfig }
-  | { strategy: "clear_media"; config?: ClearMediaConfig }
-  | { strategy: "semantic"; config?: SemanticConfig }
-  | { strategy: "skip_parts"; config: SkipPartsConfig };
 
 /** The settings of all strategies. */
 export interface StrategyConfig {
@@ -47,18 +40,18 @@ export interface StrategyConfig {
   identifiers?: boolean;
   /** Tool results in the window become minified JSON, or the smaller of that and TOON. */
   compress?: "json" | "toon" | null;
+  /** Leaves parts out of old messages before turns leave. */
+  skip_parts?: SkipPartsOption | null;
+  /** Replaces old images, files, sound and video with a note before turns leave. */
+  clear_media?: boolean | ClearMediaOption;
+  /** Replaces old results of tools with a placeholder before turns leave. */
+  clear_tool_results?: boolean | ClearToolResultsOption;
 }
 
-/** Keeps the present task, and shortens old outputs before it removes steps. */
-export interface AgentConfig {
-  /** As in `StrategyConfig`. */
-  keep_first?: number;
+/** Keeps the present task, and shortens old outputs first. `identifiers` is true by default. */
+export interface AgentConfig extends StrategyConfig {
   /** Names of tools whose results stay, such as one that loads a skill. */
   exclude_tools?: readonly string[];
-  /** As in `StrategyConfig`, but true by default. */
-  identifiers?: boolean;
-  /** As in `StrategyConfig`. */
-  compress?: "json" | "toon" | null;
 }
 
 /** Removes the oldest turns. */
@@ -67,8 +60,16 @@ export interface LastNConfig extends StrategyConfig {
   limit?: number | null;
 }
 
-/** Replaces old results of tools with a placeholder. */
-export interface ClearToolResultsConfig extends StrategyConfig {
+/** The settings of `skip_parts`. */
+export interface SkipPartsOption {
+  /** Prefixes of the types of the parts, such as `reasoning`. */
+  kinds: readonly string[];
+  /** Number of newest messages that stay whole; by default 0. */
+  keep_last?: number;
+}
+
+/** The settings of `clear_tool_results`. */
+export interface ClearToolResultsOption {
   /** Number of newest results that stay; by default 3. */
   keep_last?: number;
   /** Names of tools whose results stay. */
@@ -77,14 +78,14 @@ export interface ClearToolResultsConfig extends StrategyConfig {
   clear_at_least?: number;
 }
 
-/** Replaces old images, files, sound and video with a note. The text around them stays. */
-export interface ClearMediaConfig extends StrategyConfig {
+/** The settings of `clear_media`. */
+export interface ClearMediaOption {
   /** Number of newest parts with media that stay; by default 3. */
   keep_last?: number;
 }
 
 /** Removes the oldest turns, and keeps their best sentences as notes. */
-export type SemanticConfig = StrategyConfig;
+export type SemanticConfig = LastNConfig;
 
 /** Leaves parts out of old messages. Give either `kinds` or its alias. */
 export interface SkipPartsConfig extends StrategyConfig {
@@ -96,12 +97,6 @@ export interface SkipPartsConfig extends StrategyConfig {
   keep_last?: number;
   /** As in `LastNConfig`. */
   limit?: number | null;
-}
-
-/** Runs several strategies until the window is small enough. */
-export interface PipelineConfig extends StrategyConfig {
-  /** From 1 to 16 steps, in order. */
-  strategies: readonly PipelineStep[];
 }
 
 /** The app compacts when a window has `needs_compaction`. */

@@ -12,7 +12,7 @@ const POLICIES: Record<string, object> = {
   "Remove the oldest turns": { strategy: "last_n", config: {} },
   "Keep about 20 messages": { strategy: "last_n", config: { limit: 20 } },
   "Keep an agent's task": { strategy: "agent", config: {} },
-  "Clear old tool results": { strategy: "clear_tool_results", config: { keep_last: 3 } },
+  "Clear old tool results": { strategy: "last_n", config: { clear_tool_results: true } },
   "Leave out old reasoning": { strategy: "skip_parts", config: { kinds: ["reasoning"] } },
 };
 const PAUSE_MS = 200;

@@ -210,7 +210,8 @@ async def test_the_model_gets_the_messages_of_other_sdks(
 async def test_what_the_policy_has_cleared_is_cleared_for_the_model(
     async_store: AsyncStore, chat_id: str
 ) -> None:
-    model, policy = Scripted(model="fake", steps=12), {"strategy": "clear_tool_results"}
+    model = Scripted(model="fake", steps=12)
+    policy: Any = {"strategy": "last_n", "config": {"clear_tool_results": True}}
     service = ContextStoreSessionService(async_store, budget=2000, policy=policy)
     await ask(build_runner(model, service, chat_id), "Is it warm?")
     for each in model.inputs:

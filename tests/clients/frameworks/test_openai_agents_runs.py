@@ -143,12 +143,13 @@ async def test_requests_do_not_grow_with_the_turns(chat_id: str) -> None:
 
 
 @pytest.mark.parametrize("model", [OpenAIResponsesModel, OpenAIChatCompletionsModel])
-@pytest.mark.parametrize("strategy", ["last_n", "clear_tool_results"])
+@pytest.mark.parametrize("clears", [False, True])
 async def test_the_budget_holds_inside_a_run(
-    async_store: AsyncStore, chat_id: str, model: Any, strategy: str
+    async_store: AsyncStore, chat_id: str, model: Any, clears: bool
 ) -> None:
     provider = ScriptedOpenAI(steps=12)
-    await async_store.context(chat_id).update(policy={"strategy": strategy})
+    policy: Any = {"strategy": "last_n", "config": {"clear_tool_results": clears}}
+    await async_store.context(chat_id).update(policy=policy)
     session = ContextStoreSession(chat_id, async_store, budget=2000)
     options: Any = {"session": session, "run_config": build_config(session), "max_turns": 20}
     for question in ("Is it warm?", "And tomorrow?"):

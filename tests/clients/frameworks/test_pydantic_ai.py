@@ -91,7 +91,7 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
         return ModelResponse([TextPart("A cat.")])
 
     photo = BinaryContent(b"\xff\xd8\xff" + bytes(range(256)) * 4000, media_type="image/jpeg")
-    policy: Any = {"strategy": "clear_media", "config": {"keep_last": 1}}
+    policy: Any = {"strategy": "last_n", "config": {"clear_media": {"keep_last": 1}}}
     await async_store.context(chat_id, budget=2000, policy=policy).append(
         {"role": "system", "content": "Be brief."}
     )

@@ -17,18 +17,10 @@ BUDGETS = (1_000, 2_000, 4_000, 8_000)
 POLICIES = (
     Policy("last_n"),
     Policy("skip_parts", {"kinds": ["tool", "function"]}),
-    Policy("clear_tool_results"),
+    Policy("last_n", {"clear_tool_results": True}),
     Policy("manual"),
     Policy("agent", {"compress": "toon"}),
-    Policy(
-        "pipeline",
-        {
-            "strategies": [
-                {"strategy": "clear_tool_results", "config": {}},
-                {"strategy": "last_n", "config": {"limit": 30}},
-            ]
-        },
-    ),
+    Policy("last_n", {"clear_tool_results": True, "limit": 30}),
 )
 
 

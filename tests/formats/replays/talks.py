@@ -15,18 +15,17 @@ POLICIES = (
     Policy("last_n", {"limit": 8}),
     Policy("skip_parts", {"kinds": ["reasoning", "thinking", "redacted_thinking"]}),
     Policy("skip_parts", {"kinds": ["tool", "function", "image", "file"]}),
-    Policy("clear_tool_results", {"keep_last": 0}),
+    Policy("last_n", {"clear_tool_results": {"keep_last": 0}}),
     Policy("manual"),
     Policy("agent", {"compress": "toon"}),
-    Policy("clear_tool_results", {"keep_last": 1, "identifiers": True, "compress": "json"}),
     Policy(
-        "pipeline",
+        "last_n", {"clear_tool_results": {"keep_last": 1}, "identifiers": True, "compress": "json"}
+    ),
+    Policy(
+        "last_n",
         {
-            "strategies": [
-                {"strategy": "clear_tool_results", "config": {"keep_last": 1}},
-                {"strategy": "skip_parts", "config": {"kinds": ["reasoning"], "keep_last": 2}},
-                {"strategy": "last_n", "config": {}},
-            ]
+            "clear_tool_results": {"keep_last": 1},
+            "skip_parts": {"kinds": ["reasoning"], "keep_last": 2},
         },
     ),
 )

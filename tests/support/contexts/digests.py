@@ -21,10 +21,7 @@ TEXTS = (
     # Letters and digits that are new in Unicode 15 (Python 3.12) and 16 (Python 3.14).
     "A\U0001e4d0-17 \U0001e4f0\U0001e4f1\U0001e4f2\U0001e4f3\U0001e4f4 \U00010d50\U00010d40 b-18",
 )
-LISTING = (
-    b'{"identifiers":true,"strategies":'
-    b'[{"strategy":"semantic"},{"strategy":"last_n","config":{"limit":4}}]}'
-)
+LISTING = b'{"identifiers":true,"limit":4}'
 URLS = ("https://[example.com]/", "https://[1.2.3.4]/", "https://a[::1]/", "https://[::1]:8/")
 
 
@@ -47,7 +44,7 @@ def digests() -> Iterator[str]:
 def _after_eviction(text: str) -> StoredShard:
     """A shard whose window lists the identifiers and notes of this text."""
     shard = StoredShard()
-    shard.put(strategy="pipeline", config=LISTING, token_budget=2_000)
+    shard.put(strategy="semantic", config=LISTING, token_budget=2_000)
     message = prepare_message(NewMessage("user", [{"type": "text", "text": text}]), [20])
     shard.apply(AppendMessages("c", shard.at_ms, RULES, (message,)))
     for _ in range(6):

@@ -125,15 +125,18 @@ POLICIES = (
     ("last_n", b'{"limit":8,"identifiers":true,"compress":"json"}'),
     ("manual", b'{"identifiers":true}'),
     ("semantic", b'{"identifiers":true}'),
-    ("clear_tool_results", b'{"keep_last":0,"identifiers":true,"keep_first":1}'),
+    ("last_n", b'{"clear_tool_results":{"keep_last":0},"identifiers":true,"keep_first":1}'),
     ("skip_parts", b'{"kinds":["tool","reasoning"],"keep_last":2}'),
     ("skip_parts", b'{"kinds":["reasoning"],"limit":7}'),
-    ("clear_tool_results", b'{"keep_last":1}'),
-    ("clear_tool_results", b'{"keep_last":0,"exclude_tools":["tool_b"],"clear_at_least":50}'),
+    ("manual", b'{"clear_tool_results":{"keep_last":1}}'),
     (
-        "pipeline",
-        b'{"strategies":[{"strategy":"clear_tool_results","config":{"keep_last":1}},'
-        b'{"strategy":"skip_parts","config":{"kinds":["reasoning","data-"]}},{"strategy":"last_n","config":{"limit":12}}]}',
+        "last_n",
+        b'{"clear_tool_results":{"keep_last":0,"exclude_tools":["tool_b"],"clear_at_least":50}}',
+    ),
+    (
+        "last_n",
+        b'{"clear_tool_results":{"keep_last":1},"skip_parts":{"kinds":["reasoning","data-"]},'
+        b'"limit":12}',
     ),
 )
 RATIOS = ((None, None), (0.7, None), (0.9, 0.3), (1.0, 0.9), (0.4, 0.1))

@@ -99,7 +99,7 @@ def fill(node: RunningNode, talks: int = 8) -> None:
         node,
         "/policies/usual",
         "PUT",
-        {"strategy": "clear_tool_results", "config": {"keep_last": 1}, "default": True},
+        {"strategy": "last_n", "config": {"clear_tool_results": {"keep_last": 1}}, "default": True},
     )
     for number, talk in enumerate(make_conversations(talks)):
         name = f"talk-{number}"

@@ -294,7 +294,7 @@ class Chats:
         assert results <= calls and calls & answered <= results, "W2"
         _check_filled((await self.api.get(f"{path}/context?explain=true")).json, context, history)
         settings = {name: context.get(name) for name in ("model", "instructions", "tools")}
-        policy = {name: value for name, value in context["policy"].items() if value}
+        policy: Any = {name: value for name, value in context["policy"].items() if value}
         chat = self.store.context(
             context_id, budget=context["token_budget"], policy=policy, **settings
         )

@@ -101,11 +101,12 @@ def compacted_switch(
     plan = state.live_plan(context, rules.window_items_max)
     outcome = compact(window, plan)
     if head.evicted:
+        missed = *without(head.evicted, head.skipped), *outcome.unsummarized
         outcome = dataclasses.replace(
             outcome,
             forced=plan.strategy.manual,
             evicted=(*head.evicted, *outcome.evicted),
-            unsummarized=(*head.evicted, *outcome.unsummarized) if plan.strategy.compactor else (),
+            unsummarized=missed if plan.strategy.compactor else (),
         )
     return Switch(head, window, outcome, hiding)
 
@@ -128,7 +129,8 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     if stays and plan.strategy.compactor:
         # The compactor makes up for the summaries that have left, and for what is shown again.
         kept = without(visible.ranges, without(was_visible.ranges, told))
-        missed = without(kept, told_ranges(context.window.items))
+        settled = [*told_ranges(context.window.items), *head.skipped, *outcome.skipped]
+        missed = without(kept, merged(settled))
         outcome = dataclasses.replace(outcome, unsummarized=tuple(missed))
     bring_back(state, context, head.messages)
     # A summary in progress stays valid if both branches have all of its messages.

@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
-from context_node.messages.compression import Compression
+from context_node.contexts.compaction.options import StrategyConfig, check_range
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
 _URL = re.compile(
@@ -28,17 +28,6 @@ _URL = re.compile(
 """Replicas must accept the same URLs (W5), and `urllib.parse` differs between Python releases."""
 URL_CHARS_MAX = 2_048
 TEXT_CHARS_MAX = 16_000
-
-
-class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The settings that all strategies have."""
-
-    keep_first: int = 0
-    """Number of first messages that stay, without system messages; [0, 100]."""
-    identifiers: bool = False
-    """Whether the window keeps a list of the identifiers in what has left it."""
-    compress: Compression | None = None
-    """How the results of tools are compressed in the window."""
 
 
 class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -73,7 +62,7 @@ class Summarize(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True
     """The name of a file in `compactor_keys_dir`."""
     prompt: str | None = None
     """Instructions in place of the built-in ones."""
-    parameters: dict[str, Any] = {}
+    parameters: dict[str, Any] = msgspec.field(default_factory=dict)
     """More members for the body of the request, such as `temperature`."""
 
     def address(self) -> str:
@@ -109,12 +98,6 @@ COMPACTORS: dict[str, type[Compactor]] = {
     "webhook": Webhook,
 }
 """By the name of the strategy."""
-
-
-def check_range(value: float | None, low: float, high: float, field: str) -> None:
-    """Raises `InvalidPolicy` for a value of this field that is set and not in [low, high]."""
-    if value is not None and not low <= value <= high:
-        raise InvalidPolicy(f"{field} must be from {low:,} to {high:,}, not {value}.", field=field)
 
 
 def _check_length(text: str, most: int, field: str) -> None:

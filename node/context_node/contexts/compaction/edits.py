@@ -1,4 +1,4 @@
-"""The edits of the built-in strategies, revision 1. Each leaves the floor and pinned units whole.
+"""The edits of strategies and options, revision 1. Each leaves the floor and pinned units whole.
 
 `clear_tool_results` replaces old tool results by a short placeholder. The newest results, errors,
 and results of excluded tools and of tools that the provider ran stay. The floor includes the newest

@@ -19,6 +19,7 @@ from context_node.contexts.compaction.plan import (
 from context_node.contexts.compaction.selection import GAIN_MIN, choose_range, items_in
 from context_node.contexts.window.extents import add_extents, to_extents
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, RECALLED, Item, summary_item
+from context_node.contexts.window.ranges import Range
 from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
@@ -58,6 +59,8 @@ class Fitting:
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
         self._rewrites = stored.rewrites
         self._newest_seq = 0
+        self.skipped: list[Range] = []
+        """The messages that the strategy's edits have removed."""
         # A further result needs its call, so then one compaction follows at the end.
         self._stuck = STUCK_MAX if link(stored.items).repeats else 0
         self._join(stored.items)
@@ -107,6 +110,7 @@ class Fitting:
             if item.kind == RECALLED or item.seq in self._batched:
                 continue  # It is fitted together with its question, or the rest of its append.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING
+            self.skipped += outcome.skipped
             self._stuck += self._stuck < STUCK_MAX and is_due(window, plan)
             if outcome.changed or is_rewritten:
                 window.forced = outcome.forced

@@ -46,7 +46,7 @@ from context_node.contexts.window.items import (
     Item,
     window_bytes,
 )
-from context_node.contexts.window.ranges import Range, merged
+from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import Analysis, Unit, analyse, discounted
 from context_node.contexts.window.window import Window
@@ -299,7 +299,7 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     if cuts is None or is_due(window, plan):
         skipped, evicted = _shrink(window, plan, analysis)
     changed = window.items != before
-    missed = _gone(before, window.items) if plan.strategy.compactor else ()
+    missed = _missed(before, window.items, skipped) if plan.strategy.compactor else ()
     return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted, missed)
 
 
@@ -450,6 +450,14 @@ def _gone(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
     return tuple(
         [(item.seq, item.seq) for item in before if item.kind == LIVE and item.seq not in left]
     )
+
+
+def _missed(
+    before: Sequence[Item], after: Sequence[Item], skipped: Sequence[Range]
+) -> tuple[Range, ...]:
+    """The messages that a compactor must make up for. Skipped ones are not among them: each would
+    cost a run, and return as a summary in the middle of its turn."""
+    return tuple(without(merged(_gone(before, after)), merged(skipped)))
 
 
 def is_above_trigger(window: Window, plan: Plan) -> bool:

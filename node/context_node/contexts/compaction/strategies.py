@@ -8,43 +8,43 @@ Its behaviour changes only with a new revision. `summarize` and `webhook` run ou
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Protocol, TypeVar, get_args
+from typing import Any, get_args
 from zlib import crc32
 
 import msgspec
 
 from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.compaction.compactors import (
-    COMPACTORS,
-    Compactor,
-    StrategyConfig,
-    check_range,
-)
+from context_node.contexts.compaction.compactors import COMPACTORS, Compactor
 from context_node.contexts.compaction.edits import (
     ClearMedia,
     ClearToolResults,
     SkipParts,
     shorten_outputs,
 )
-from context_node.contexts.compaction.plan import Strategy
-from context_node.messages.compression import Compression
+from context_node.contexts.compaction.options import (
+    KEEP_FIRST_MAX,
+    ClearMediaOption,
+    ClearToolResultsOption,
+    SkipPartsOption,
+    StrategyConfig,
+    check_names,
+    check_range,
+)
+from context_node.contexts.compaction.plan import Edit, Strategy
 
-T = TypeVar("T")
-
-KEEP_FIRST_MAX = 100
 LIMIT_MAX = 1_000_000
-COUNT_MAX = 1_000_000_000
 
 
-class BuiltInConfig(Protocol):
+class BuiltInConfig(StrategyConfig, frozen=True):
     """The configuration of a strategy that runs in the state machine."""
 
     def strategy(self, field: str) -> Strategy:
-        """Raises `InvalidPolicy` for an invalid value. `field` is the config's path."""
-        ...
+        """The strategy without the common options. Raises `InvalidPolicy` for an invalid value.
+        `field` is the config's path."""
+        raise NotImplementedError
 
 
-class LastNConfig(StrategyConfig, frozen=True):
+class LastNConfig(BuiltInConfig, frozen=True):
     """`limit`: maximum number of messages, without system, pinned and the last user message. Above
     it the oldest turns leave."""
 
@@ -55,7 +55,7 @@ class LastNConfig(StrategyConfig, frozen=True):
         return Strategy(limit=self.limit)
 
 
-class SkipPartsConfig(StrategyConfig, frozen=True):
+class SkipPartsConfig(BuiltInConfig, frozen=True):
     """`kinds`: prefixes of the part types to leave out; `skip_kinds` is an alias. The newest
     `keep_last` messages stay whole. `limit` as in `last_n`."""
 
@@ -72,121 +72,43 @@ class SkipPartsConfig(StrategyConfig, frozen=True):
                 field=f"{field}.kinds",
             )
         kinds = self.kinds if self.kinds is not None else self.skip_kinds or []
-        if not kinds:
-            raise InvalidPolicy(
-                f"{field}.kinds must name at least one part type.", field=f"{field}.kinds"
-            )
-        _check_names(kinds, "kinds", field)
+        SkipPartsOption(kinds, self.keep_last).check(field)
         check_range(self.limit, 1, LIMIT_MAX, f"{field}.limit")
-        check_range(self.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
         return Strategy((SkipParts(tuple(kinds), self.keep_last),), self.limit)
 
 
-class ClearToolResultsConfig(StrategyConfig, frozen=True):
-    """The newest `keep_last` results and the results of `exclude_tools` stay. Nothing is cleared if
-    that gains less than `clear_at_least` tokens."""
-
-    keep_last: int = 3
-    exclude_tools: list[str] = msgspec.field(default_factory=list)
-    clear_at_least: int = 0
+class SemanticConfig(LastNConfig, frozen=True):
+    """The oldest turns leave as in `last_n`, and their best sentences stay as notes."""
 
     def strategy(self, field: str) -> Strategy:
-        check_range(self.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
-        check_range(self.clear_at_least, 0, COUNT_MAX, f"{field}.clear_at_least")
-        _check_names(self.exclude_tools, "exclude_tools", field)
-        tools = frozenset(self.exclude_tools)
-        return Strategy(
-            (ClearToolResults(self.keep_last, tools, self.clear_at_least),), kept_tools=tools
-        )
+        return replace(LastNConfig.strategy(self, field), notes=True)
 
 
-class ClearMediaConfig(StrategyConfig, frozen=True):
-    """The newest `keep_last` parts with media stay."""
-
-    keep_last: int = 3
-
-    def strategy(self, field: str) -> Strategy:
-        check_range(self.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
-        return Strategy((ClearMedia(self.keep_last),))
-
-
-class SemanticConfig(StrategyConfig, frozen=True):
-    """The oldest turns leave, and their best sentences stay as notes."""
-
-    def strategy(self, field: str) -> Strategy:
-        return Strategy(notes=True)
-
-
-class ManualConfig(StrategyConfig, frozen=True):
+class ManualConfig(BuiltInConfig, frozen=True):
     """The client compacts, and the store evicts only above the budget."""
 
     def strategy(self, field: str) -> Strategy:
         return Strategy(manual=True)
 
 
-class AgentConfig(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+class AgentConfig(BuiltInConfig, frozen=True):
     """The present task stays, and so do the results of `exclude_tools`."""
 
-    keep_first: int = 0
-    exclude_tools: list[str] = []
+    exclude_tools: list[str] = msgspec.field(default_factory=list)
     identifiers: bool = True
-    compress: Compression | None = None
 
     def strategy(self, field: str) -> Strategy:
-        _check_names(self.exclude_tools, "exclude_tools", field)
+        check_names(self.exclude_tools, f"{field}.exclude_tools")
         tools = frozenset(self.exclude_tools)
-        return Strategy((shorten_outputs,), keeps_task=True, kept_tools=tools, identifiers=True)
-
-
-class Step(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """One step of a pipeline."""
-
-    strategy: str
-    config: dict[str, Any] = {}
-
-
-class PipelineConfig(StrategyConfig, frozen=True):
-    """`strategies` run in order until the target is met. From 1 to 16, without `pipeline`,
-    `agent`, `manual`, and strategies that run outside the state machine."""
-
-    strategies: list[Step]
-
-    def strategy(self, field: str) -> Strategy:
-        if not 1 <= len(self.strategies) <= 16:
-            raise InvalidPolicy(
-                f"{field}.strategies takes 1 to 16 strategies, not {len(self.strategies)}.",
-                field=f"{field}.strategies",
-            )
-        parsed = []
-        for position, step in enumerate(self.strategies):
-            where = f"{field}.strategies[{position}]"
-            if step.strategy in ("pipeline", "agent", "manual", *COMPACTORS):
-                raise InvalidPolicy(
-                    f"{where}: {step.strategy!r} can't be part of a pipeline.",
-                    field=f"{where}.strategy",
-                )
-            parsed.append(parse_strategy(step.strategy, step.config, f"{where}.config"))
-        limits = [step.limit for step in parsed if step.limit is not None]
-        return Strategy(
-            tuple(edit for step in parsed for edit in step.edits),
-            min(limits, default=None),
-            notes=any(step.notes for step in parsed),
-            keep_first=max(step.keep_first for step in parsed),
-            kept_tools=frozenset(name for step in parsed for name in step.kept_tools),
-            identifiers=any(step.identifiers for step in parsed),
-            compress=next((step.compress for step in parsed if step.compress), None),
-        )
+        return Strategy((shorten_outputs,), keeps_task=True, kept_tools=tools)
 
 
 _CONFIGS: dict[str, type[BuiltInConfig | Compactor]] = {
     "last_n": LastNConfig,
     "agent": AgentConfig,
     "skip_parts": SkipPartsConfig,
-    "clear_tool_results": ClearToolResultsConfig,
-    "clear_media": ClearMediaConfig,
     "semantic": SemanticConfig,
     "manual": ManualConfig,
-    "pipeline": PipelineConfig,
     **COMPACTORS,
 }
 STRATEGY_NAMES = tuple(sorted(_CONFIGS))
@@ -194,6 +116,9 @@ DEFAULT_STRATEGY = Strategy()
 """`last_n` without a limit, for contexts without a policy."""
 
 _INSTEAD = {
+    "clear_tool_results": "use 'last_n' with the config {\"clear_tool_results\": true}",
+    "clear_media": "use 'last_n' with the config {\"clear_media\": true}",
+    "pipeline": "any strategy takes the options skip_parts, clear_media and clear_tool_results",
     "plugin": "serve your function over HTTP, and use 'webhook'",
     "worker": "use 'manual', and let your worker compact the windows that have needs_compaction",
 }
@@ -212,23 +137,46 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
         strategy = Strategy(manual=True, compactor=parsed)
     else:
         strategy = parsed.strategy(field)
-    # The conversion has checked the types of these settings.
-    strategy = replace(
-        strategy,
-        identifiers=config.get("identifiers", strategy.identifiers),
-        compress=config.get("compress") or strategy.compress,
-    )
-    keep_first = config.get("keep_first", strategy.keep_first)
-    check_range(keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
-    strategy = replace(strategy, keep_first=keep_first)
+    strategy = _with_options(strategy, parsed, field)
     if strategy == DEFAULT_STRATEGY:
         return strategy
-    # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
-    removing = [name, keep_first if strategy.compactor else dict(config)]
-    return replace(strategy, checksum=crc32(msgspec.json.encode(removing, order="sorted")))
+    removing = msgspec.structs.asdict(parsed)
+    if strategy.compactor:
+        # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
+        removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
+    return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
 
 
-def _convert(kind: type[T], config: Mapping[str, Any], field: str) -> T:
+def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:
+    """The strategy with the common options. Their edits come before its own."""
+    check_range(config.keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
+    edits: list[Edit] = []
+    kept_tools = strategy.kept_tools
+    if parts := config.skip_parts:
+        parts.check(f"{field}.skip_parts")
+        edits.append(SkipParts(tuple(parts.kinds), parts.keep_last))
+    if media := config.clear_media:
+        media = ClearMediaOption() if media is True else media
+        media.check(f"{field}.clear_media")
+        edits.append(ClearMedia(media.keep_last))
+    if results := config.clear_tool_results:
+        results = ClearToolResultsOption() if results is True else results
+        results.check(f"{field}.clear_tool_results")
+        kept_tools |= frozenset(results.exclude_tools)
+        edits.append(ClearToolResults(results.keep_last, kept_tools, results.clear_at_least))
+    return replace(
+        strategy,
+        edits=(*edits, *strategy.edits),
+        kept_tools=kept_tools,
+        keep_first=config.keep_first,
+        identifiers=config.identifiers,
+        compress=config.compress,
+    )
+
+
+def _convert(
+    kind: type[BuiltInConfig | Compactor], config: Mapping[str, Any], field: str
+) -> BuiltInConfig | Compactor:
     try:
         return msgspec.convert(config, kind)
     except msgspec.ValidationError as error:
@@ -242,17 +190,13 @@ def _convert(kind: type[T], config: Mapping[str, Any], field: str) -> T:
 
 
 def _valid_values(kind: type, where: str) -> str:
-    """The fields of a configuration, or the values of its field `where` if they are words."""
+    """The fields of a configuration or of its option `where`, or the values of its field `where` if
+    they are words."""
     fields = {f".{field.name}": field.type for field in msgspec.structs.fields(kind)}
     if not where:
         return ", ".join(name[1:] for name in fields)
     values = [each for arg in get_args(fields.get(where)) for each in get_args(arg) or [arg]]
+    for value in values:
+        if isinstance(value, type) and issubclass(value, msgspec.Struct):
+            return f"an object with {_valid_values(value, '')}"
     return ", ".join(value for value in values if isinstance(value, str))
-
-
-def _check_names(values: list[str], name: str, field: str) -> None:
-    if len(values) > 256 or any(not value or len(value) > 256 for value in values):
-        raise InvalidPolicy(
-            f"{field}.{name} takes up to 256 non-empty names of at most 256 characters.",
-            field=f"{field}.{name}",
-        )

@@ -153,6 +153,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """See `WindowMeta`."""
     evicted: tuple[Range, ...] = ()
     """The messages that have left it since, to fit the present settings."""
+    skipped: tuple[Range, ...] = ()
+    """Those of `evicted` that the strategy's edits removed. No compactor makes up for them."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):

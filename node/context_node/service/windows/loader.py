@@ -33,7 +33,7 @@ from context_node.contexts.shard.context import LONG_ITEMS, Context, ContextMeta
 from context_node.contexts.window.extents import Extent, held_ranges, restore_items, to_extents
 from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
 from context_node.contexts.window.preambles import Preamble
-from context_node.contexts.window.ranges import Range, without
+from context_node.contexts.window.ranges import Range, merged, without
 from context_node.contexts.window.units import opens_call
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import RESULT
@@ -209,12 +209,12 @@ class WindowLoader:
         own = context.preamble if changed is None else changed
         tools = tools_in_force(replica, config, own.tools)
         extents = await self.counted_extents(meta, tools, extents, rows.values())
-        trimmed_for, evicted = window.trimmed_for, list[Range]()
+        trimmed_for, evicted, skipped = window.trimmed_for, list[Range](), list[Range]()
         if window.is_refill:
             replay = partial(_replayed, await _items_at(extents, rows), rows, plan)
             if replayed := await in_thread_if(len(rows) > REPLAYED_HERE_MAX, replay):
                 changes.append(first_change(extents, replayed[0]))
-                (extents, evicted), trimmed_for = replayed, limits
+                (extents, evicted, skipped), trimmed_for = replayed, limits
         kept = seqs_in(held_ranges(extents))
         return NewHead(
             seq,
@@ -226,6 +226,7 @@ class WindowLoader:
             min([at for at in changes if at is not None], default=None),
             trimmed_for,
             tuple(evicted),
+            tuple(skipped),
         )
 
     async def counted_extents(
@@ -283,15 +284,16 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
-) -> tuple[list[Extent], list[Range]] | None:
-    """The window that these items form if a compaction follows each of their appends, and the
-    messages that leave it. None if it has them all as they are."""
+) -> tuple[list[Extent], list[Range], list[Range]] | None:
+    """The window that these items form if a compaction follows each of their appends, the messages
+    that leave it, and the skipped ones among those. None if it has them all as they are."""
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
     batched = {seq for (seq, version), (_, after) in pairwise(versions) if version == after}
-    kept = Fitting(Window(items), plan, batched=batched).window.items
+    fitting = Fitting(Window(items), plan, batched=batched)
+    kept = fitting.window.items
     if kept == items:
         return None
-    return to_extents(kept), without(told_ranges(items), told_ranges(kept))
+    return to_extents(kept), without(told_ranges(items), told_ranges(kept)), merged(fitting.skipped)
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
