@@ -31,7 +31,6 @@ from context_node.messages.parts import (
     part_kind,
     reasoning_text,
 )
-from context_node.messages.repeated_lines import Span, without_spans
 from context_node.messages.shapes import as_text
 
 WHOLE_TOKENS_MAX = 128
@@ -101,20 +100,6 @@ def cut_part(part: Mapping[str, Any], depth: int, seq: int) -> Mapping[str, Any]
     """The part of message `seq` at a depth of `all_cuts`, from 1."""
     content = _content(part)
     return _with_content(part, content, _kept_chars(content)[depth - 1], seq)
-
-
-def only_text(part: Mapping[str, Any]) -> str:
-    """The content of a text or a result, if that is one string without files; else empty."""
-    match [*_content(part).values()]:
-        case [str(text)] if part_kind(part) != REASONING and SIGN not in text:
-            return text
-    return ""
-
-
-def without_lines(part: Mapping[str, Any], spans: Sequence[Span]) -> Mapping[str, Any]:
-    """A part without these lines of its `only_text`."""
-    rest = dict(part) if part_kind(part) == CALL_AND_RESULT else _unbound(part)
-    return rest | {name: without_spans(text, spans) for name, text in _content(part).items()}
 
 
 def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:

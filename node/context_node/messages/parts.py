@@ -120,15 +120,6 @@ class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How much more the output of the history cost at its append."""
 
 
-class Repeated(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The lines of a part that earlier messages have too; see `repeated_lines`."""
-
-    spans: tuple[tuple[int, int], ...]
-    seqs: tuple[int, ...]
-    saved_tokens: int
-    """How much less the part costs without them."""
-
-
 class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The properties of a part that the window rules use."""
 
@@ -158,7 +149,6 @@ class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """What its identifiers cost in a list, if the leader has counted that; see `identifiers`."""
     sentence_tokens: bytes = b""
     """The same for its sentences; see `notes`."""
-    repeated: Repeated | None = None
 
     def is_unseen(self) -> bool:
         """Whether a model gets nothing of the part. A blank result reads `NO_OUTPUT` instead."""

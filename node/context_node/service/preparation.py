@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from types import MappingProxyType
 from typing import Any, TypeVar
 
@@ -35,7 +34,7 @@ from context_node.contexts.shard.commands import (
     Recount,
     Rules,
 )
-from context_node.contexts.shard.context import Config, Context
+from context_node.contexts.shard.context import Config
 from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.contexts.window.identifiers import count_identifiers
 from context_node.contexts.window.items import (
@@ -49,7 +48,6 @@ from context_node.contexts.window.items import (
 from context_node.contexts.window.lists import count_pair
 from context_node.contexts.window.notes import count_sentences
 from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
-from context_node.contexts.window.repeated_lines import EARLIER_ITEMS, has_all_lines
 from context_node.formats.acceptance import model_named
 from context_node.formats.preamble import (
     deferred_definitions,
@@ -62,21 +60,17 @@ from context_node.messages.cuts import (
     WHOLE_TOKENS_MAX,
     all_cuts,
     cut_texts,
-    only_text,
-    without_lines,
 )
 from context_node.messages.file_members import typed_files
 from context_node.messages.outputs import without_media
 from context_node.messages.parts import (
     Compressed,
-    Repeated,
     encode_json,
     output_field,
     shown_part,
     with_compressed,
     without_thoughts,
 )
-from context_node.messages.repeated_lines import RUN_LINES_MIN, EarlierLines
 from context_node.replication.replica import Replica
 from context_node.tokens.rates import find_rates
 
@@ -86,10 +80,6 @@ STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
 Result = TypeVar("Result")
 
 NO_COSTS: Mapping[str, int] = MappingProxyType({})
-
-
-REPEATED_CHARS_MAX = 32 << 10
-"""One append looks for repeated lines in so much text, on the event loop."""
 
 
 class MessagePreparer:
@@ -399,43 +389,6 @@ def _compress(
                 output = encode_json(new[output_field(new)])
                 shown[position], shorter[position] = new, Compressed(output, before - after)
     return shown, shorter
-
-
-def with_repeated_lines(
-    prepared: Sequence[PreparedMessage], messages: Sequence[NewMessage], context: Context
-) -> tuple[PreparedMessage, ...]:
-    """The messages with `PartInfo.repeated`, for texts and results of at most `REPEATED_CHARS_MAX`
-    together. The vocabulary must be loaded."""
-    new, earlier, left = list(prepared), None, REPEATED_CHARS_MAX
-    count = partial(
-        tokens.count_part, context.meta.config.tokenizer, model=context.meta.config.model
-    )
-    for number, message in enumerate(messages):
-        if message.role not in ("user", "tool") or message.open or message.token_count is not None:
-            continue
-        infos = list(new[number].parts)
-        for position, part in enumerate(message.parts):
-            text = "" if infos[position].compressed else only_text(part)
-            if text.count("\n") < RUN_LINES_MIN - 1 or len(text) > left:
-                continue
-            earlier, left = earlier or _earlier_lines(context), left - len(text)
-            (spans, seqs), shown = earlier.find(text), shown_part(part)
-            if spans and (saved := count(shown) - count(without_lines(shown, spans))) > 0:
-                repeated = Repeated(spans, seqs, saved)
-                infos[position] = msgspec.structs.replace(infos[position], repeated=repeated)
-                new[number] = msgspec.structs.replace(new[number], parts=tuple(infos))
-    return tuple(new)
-
-
-def _earlier_lines(context: Context) -> EarlierLines:
-    texts, left = {}, 2 * REPEATED_CHARS_MAX
-    for item in islice(context.window.newest_first(), EARLIER_ITEMS):
-        is_final = has_all_lines(item) and not context.meta.open_message(item.seq)
-        if is_final and item.role in ("user", "tool") and len(item.body) <= left:
-            left -= len(item.body)
-            parts = msgspec.json.decode(item.body)["parts"]
-            texts[item.seq] = "\n\0\n".join(map(only_text, parts))
-    return EarlierLines(texts)
 
 
 def count_bare(

@@ -6,7 +6,6 @@ from typing import Any
 from support.nodes.mixed_operations import MARKER, OPERATIONS, Chats, Operation, quoted_contexts
 
 TENANT = "acme:"
-LISTING = "\n".join(f"{number}: the price of one more item in this order" for number in range(8))
 
 
 def tenant_of(context_id: str) -> str:
@@ -38,18 +37,11 @@ class UserChats(Chats):
 
     def operations(self) -> dict[Operation, int]:
         own = {UserChats.new_chat: 3, UserChats.purge: 2, UserChats.change_owner: 2}
-        return {**OPERATIONS, Chats.talk: 15, UserChats.repeat_lines: 4, **own}
+        return {**OPERATIONS, Chats.talk: 15, **own}
 
     async def new_chat(self) -> None:
         prefix, user = self._random.choice(("", TENANT)), self._random.choice(("ana", "ana", "ben"))
         await self._open_chat(prefix, user, self._random.choice(self.policies))
-
-    async def repeat_lines(self) -> None:
-        await self._ask(
-            "PUT", "", {"policy": {"strategy": "agent", "config": {"compress": "json"}}}
-        )
-        for _ in range(2):
-            await self._append({"role": "user", "content": f"{self._marker()}\n{LISTING}"})
 
     async def purge(self) -> None:
         if len(self.ids) > 3:
@@ -65,11 +57,7 @@ class UserChats(Chats):
         """H8, S6 and W11: all that a window has of other contexts is there still, for this user."""
         path = f"/v1/contexts/{context_id}"
         own = (await self.api.get(path)).json["metadata"]
-        is_listed = False
         for item in (await self.api.get(f"{path}/context")).json["messages"]:
-            text = "".join(part.get("text", "") for part in item["parts"])
-            assert is_listed or "as between these two above" not in text, "its lines have left"
-            is_listed |= LISTING in text
             if not (quoted := quoted_contexts(item)):
                 continue
             about, allowed = item["metadata"]["recalled"], set[str]()

@@ -428,8 +428,6 @@ def _add_messages(
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
         item = _record_message(state, context, message, replaced, precedes)
-        if any(part.repeated for part in item.parts) and replaced is None and not precedes:
-            item = window.without_repeats(item)
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
             if replaced.is_rewritten:

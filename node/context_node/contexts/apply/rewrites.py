@@ -55,7 +55,6 @@ from context_node.contexts.window.items import (
     summary_item,
 )
 from context_node.contexts.window.ranges import Spans, merged, without
-from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.tombstones import mark_erased_results
 from context_node.contexts.window.units import (
     Links,
@@ -364,7 +363,7 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
     """Check that a rewrite leaves more than system messages, which providers refuse alone, and fits
     the budget unless it `may_evict`. Raises `Unprocessable`."""
     _check_provider_summary(context.window.items, items)
-    items = with_needed_lines(without_stale_blocks(items), items)
+    items = without_stale_blocks(items)
     tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
     budget = context.meta.config.token_budget
     items = without_lists(items)

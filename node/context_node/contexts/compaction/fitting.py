@@ -20,7 +20,6 @@ from context_node.contexts.compaction.selection import GAIN_MIN, choose_range, i
 from context_node.contexts.window.extents import add_extents, to_extents
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, RECALLED, Item, summary_item
 from context_node.contexts.window.ranges import Range
-from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import link
 from context_node.contexts.window.window import Window
 from context_node.messages.parts import TEXT, PartInfo
@@ -106,7 +105,7 @@ class Fitting:
         window, plan = self.window, self._plan
         for item in items:
             self._newest_seq = max(self._newest_seq, item.to_seq)
-            is_rewritten = bool(window.join(*with_needed_lines([item], window.recent)))
+            is_rewritten = bool(window.join(item))
             if item.kind == RECALLED or item.seq in self._batched:
                 continue  # It is fitted together with its question, or the rest of its append.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING

@@ -47,7 +47,6 @@ from context_node.contexts.window.items import (
     window_bytes,
 )
 from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.repeated_lines import with_needed_lines
 from context_node.contexts.window.units import Analysis, Unit, analyse, discounted
 from context_node.contexts.window.window import Window
 from context_node.messages.compression import Compression
@@ -244,9 +243,6 @@ def compact(window: Window, plan: Plan) -> Outcome:
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
-    if (whole := with_needed_lines(before, ())) != before:
-        window.replace_items(whole)
-        return replace(compact(window, plan), changed=True, reason=reason)
     listed = sum([item.tokens for item in before if item.kind == LIST])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
@@ -313,7 +309,7 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
     )
     if not is_due(window, plan):
         return Outcome(changed=True, forced=False)
-    window.replace_items(with_needed_lines(without_blocks(before), ()))
+    window.replace_items(without_blocks(before))
     trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
     for each, ratio in ((block, KEPT_BLOCK_SHARE), (notes, KEPT_NOTES_SHARE)):
         if each is not None and each.tokens <= share(room_for_block(window, plan), ratio):

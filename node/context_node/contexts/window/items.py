@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.contexts.window.lists import ListEntry, list_text, list_tokens
-from context_node.messages.cuts import cut_part, cut_source, without_lines
+from context_node.messages.cuts import cut_part, cut_source
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.messages.outputs import without_media
 from context_node.messages.parts import (
@@ -63,9 +63,6 @@ MARKER_TOKENS = 64
 FILE_WEIGHT_DIVISOR = 16
 """The base64 of stored files counts with this share in the size of a window, revision 1. It is
 sent, but never kept in memory."""
-
-REPEATED_DEPTH = 255
-"""Among the depths of cuts, it stands for a part without its repeated lines."""
 
 _json = msgspec.json.Encoder()
 
@@ -345,7 +342,7 @@ def edited(
 ) -> Item:
     """A copy of a live item with further edits: parts at `skipped` are left out, results at
     `cleared` are replaced by a placeholder, parts at `stripped` lose their media, and `cuts` gives
-    parts a new depth, or none for 0, unless they have another edit. `counts`, `cut_tokens` and
+    parts a new depth, unless they have another edit. `counts`, `cut_tokens` and
     `bare_tokens` are new costs by position. The result depends only on the message in the history
     and the sum of all edits, not on their order, because a record stores only the sum."""
     skip = tuple(sorted({*item.skipped, *skipped}))
@@ -359,15 +356,12 @@ def edited(
     depths = {
         part: depth
         for part, depth in dict([*item.cuts, *cuts]).items()
-        if part not in others and _has_depth(parts[part], depth)
+        if part not in others and 0 < depth <= len(parts[part].cut_tokens)
     }
     cut = tuple(sorted(depths.items()))
     old = item.skipped, item.cleared, item.cuts, item.stripped, item.counts, item.parts
     if (skip, clear, cut, bare, new_counts, parts) == old:
         return replace(item, pinned=pin, in_prefix_itself=in_prefix)
-    if not (skip or clear or cut or bare) and new_counts is None:  # It has its lines back.
-        tokens = msgspec.json.decode(item.original)["token_count"]
-        return live_item(item.seq, item.original, replace(item.info(), tokens=tokens), pin)
     full = with_compressed(msgspec.json.decode(item.original), parts)
     # A client's own token_count is spread completely over the parts. Only the server's count has an
     # overhead.
@@ -383,7 +377,7 @@ def edited(
         tokens = 0  # No model reads the message, so it has no overhead and no placeholders.
     for position in bare:
         full["parts"][position] = without_media(full["parts"][position], item.seq)
-    body = _edited_body(_with_cuts(full, depths, parts), skip, clear, tokens)
+    body = _edited_body(_with_cuts(full, depths), skip, clear, tokens)
     return replace(
         item,
         body=body,
@@ -401,12 +395,6 @@ def edited(
     )
 
 
-def _has_depth(part: PartInfo, depth: int) -> bool:
-    if depth == REPEATED_DEPTH:
-        return part.repeated is not None
-    return 0 < depth <= len(part.cut_tokens)
-
-
 def recounted(
     parts: Sequence[PartInfo],
     counts: Sequence[int],
@@ -421,7 +409,6 @@ def recounted(
             output_tokens=part.output_tokens * count // max(1, part.tokens),
             cut_tokens=cut_tokens[position] if cut_tokens else (),
             bare_tokens=bare_tokens[position] if bare_tokens else part.bare_tokens,
-            repeated=None,
         )
         for position, (part, count) in enumerate(zip(parts, counts, strict=True))
     )
@@ -429,8 +416,6 @@ def recounted(
 
 def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = False) -> int:
     """The cost of a part: unchanged, with its result cleared, cut, or without its media."""
-    if depth == REPEATED_DEPTH and part.repeated is not None:
-        return part.tokens - part.repeated.saved_tokens
     if depth:
         return part.cut_tokens[depth - 1]
     if is_cleared and part.kind != CALL_AND_RESULT:
@@ -439,19 +424,13 @@ def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = F
     return tokens - part.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
 
 
-def _with_cuts(
-    full: dict[str, Any], depths: Mapping[int, int], infos: Sequence[PartInfo]
-) -> dict[str, Any]:
+def _with_cuts(full: dict[str, Any], depths: Mapping[int, int]) -> dict[str, Any]:
     """A message with its parts cut at these depths, by position."""
     if not depths:
         return full
     parts = list(full["parts"])
     for position, depth in depths.items():
-        part, repeated = shown_part(parts[position]), infos[position].repeated
-        if depth == REPEATED_DEPTH and repeated is not None:
-            parts[position] = without_lines(part, repeated.spans)
-        else:
-            parts[position] = cut_part(part, depth, full["seq"])
+        parts[position] = cut_part(shown_part(parts[position]), depth, full["seq"])
     cut = {**full, "parts": parts, "shortened": True}
     if source := full.get("source"):
         cut["source"] = cut_source(source)

@@ -18,7 +18,6 @@ appends work on, and may leave memory. docs/design/storage.md ("Unloaded prefixe
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
-from itertools import dropwhile, islice
 from typing import NamedTuple
 
 import msgspec
@@ -32,12 +31,6 @@ from context_node.contexts.window.items import (
     edited,
     marker_item,
     window_bytes,
-)
-from context_node.contexts.window.repeated_lines import (
-    EARLIER_ITEMS,
-    with_lines,
-    with_needed_lines,
-    without_repeated_lines,
 )
 from context_node.contexts.window.units import (
     Bond,
@@ -405,13 +398,11 @@ class Window:
         for part, earlier in placed.items():
             changes.setdefault(related[earlier.position], {})[earlier.part] = _only(item, {part})
         seqs = [self.recent[related[earlier.caller]].seq for earlier in placed.values()]
-        lost = {self.recent[position].seq for position in changes}
-        items = [
+        self.recent = [
             each
             for position, old in enumerate(self.recent)
             for each in (_split(old, changes[position]) if position in changes else (old,))
         ]
-        self.recent = with_lines(items, lost.isdisjoint)
         self.is_stale = True
         self._note_change()
         return [*gone, *placed], seqs
@@ -427,17 +418,6 @@ class Window:
         if rest.is_reasoning_alone():
             self.loose[rest.role] = (rest, bond)
             self.reasoning_roles.add(rest.role)
-
-    def without_repeats(self, item: Item) -> Item:
-        """A new item without the lines that the newest ones have. Those must stay before it in
-        every format, so a late result keeps its lines, and so do the results of one step."""
-        earlier: Iterable[Item] = islice(self.newest_first(), EARLIER_ITEMS)
-        if ids := [part.call_id for part in item.parts if part.kind == RESULT]:
-            calls = [self.open_calls.get(call_id) for call_id in ids]
-            if not all(own and not any(call.marker for call in own) for own in calls):
-                return item
-            earlier = dropwhile(Item.is_results_alone, earlier)
-        return without_repeated_lines(item, earlier)
 
     def end_waiting(self) -> None:
         """Make all waiting calls stop waiting: each gets a marker at the end of the window, in the
@@ -510,8 +490,7 @@ class Window:
 
     def replace_items(self, items: Iterable[Item]) -> None:
         """Replace all items, as a rewrite does."""
-        new = list(items)
-        self.recent, self.unloaded = with_needed_lines(new, new), ALL_LOADED
+        self.recent, self.unloaded = list(items), ALL_LOADED
         self._note_change()
         self.retotal()
 

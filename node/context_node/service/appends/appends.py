@@ -18,7 +18,6 @@ from typing import TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
-from context_node import tokens
 from context_node.admission.scheduler import reserve_memory
 from context_node.contexts.api.errors import (
     ApiError,
@@ -67,7 +66,6 @@ from context_node.service.preparation import (
     count_policy,
     defaults_for,
     tools_in_force,
-    with_repeated_lines,
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.search.recalls import Recaller
@@ -282,11 +280,7 @@ class Appends(Operations):
         messages = await self.preparer.make(
             request.messages, config.tokenizer, has_key, config.model, strategy, tools
         )
-        if strategy.compress:
-            await tokens.load(config.tokenizer)
         context = replica.machine.contexts.get(context_id)
-        if strategy.compress and context is not None and context.meta.config == config:
-            messages = with_repeated_lines(messages, request.messages, context)
         if context is not None and context.meta.opened:
             only_id = messages[0].id if len(messages) == 1 else None
             await count_open_cuts(
