@@ -131,7 +131,7 @@ export const searchContext = (id: string, q: string) =>
 
 export const listForks = (id: string) =>
   call<ContextsResponse>("GET", "/contexts", {
-    query: { forked_from: id, order: "-last_message_at", limit: 50 },
+    query: { "metadata.forked_from": id, order: "-last_message_at", limit: 50 },
   });
 
 /**

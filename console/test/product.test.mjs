@@ -182,7 +182,7 @@ test("a user is found, exported and erased, and the audit trail has it", async (
     await node.call("PUT", `/contexts/${id}`, { metadata: { user } });
     await append(id, { role: "user", content: `I am ${user}.` });
   }
-  await node.call("POST", "/contexts/ann-1/fork", { metadata: {} });
+  await node.call("POST", "/contexts/ann-1/fork", {});
   const page = await visit("/");
   await page.getByRole("link", { name: "Privacy" }).click();
   await page.getByLabel("Its value").fill("bob");
@@ -201,7 +201,7 @@ test("a user is found, exported and erased, and the audit trail has it", async (
   await page.getByText("Erased 3 conversations with 3 messages.").waitFor();
   const saved = await downloaded(page, page.getByRole("button", { name: "Download the receipt" }));
   const receipt = JSON.parse(saved.content);
-  assert.deepEqual([receipt.complete, receipt.forks], [true, 1]);
+  assert.deepEqual([receipt.complete, receipt.contexts], [true, 3]);
   await page
     .getByRole("row", { name: "eraseContexts" })
     .getByText(receipt.request_ids[0])

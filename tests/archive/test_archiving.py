@@ -197,9 +197,9 @@ def test_the_archive_has_what_a_sidebar_shows(dsn: str, tmp_path: Path) -> None:
         fork = ask(node, "/contexts/talk/fork", "POST", {"seq": 1})
         source = ask(node, "/contexts/talk")
         wait_archived(node, dsn)
-    columns = "last_message_at, preview, forked_from, forked_at_seq"
+    columns = "last_message_at, preview, metadata->>'forked_from'"
     at = [datetime.fromisoformat(view["last_message_at"]) for view in (fork, source)]
     assert query(dsn, f"SELECT {columns} FROM contextstore.contexts ORDER BY context_id") == [
-        (at[0], "Where is my order? 🙂", "talk", 1),
-        (at[1], "Where is my order? 🙂", None, None),
+        (at[0], "Where is my order? 🙂", "talk"),
+        (at[1], "Where is my order? 🙂", None),
     ]

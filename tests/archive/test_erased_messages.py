@@ -198,7 +198,8 @@ def test_h8_the_marker_of_an_erased_message_is_nowhere(
         assert marker in await backup_texts(destination, await back_up(served.service, destination))
 
         own.stop()
-        await ask(api, "DELETE", f"{names[-1]}/messages/{SEQ}")
+        for name in names:
+            await ask(api, "DELETE", f"{name}/messages/{SEQ}")
         await of_leader.aclose()
         await leader.kill()
         own.start()
@@ -225,7 +226,7 @@ def test_h8_the_marker_of_an_erased_message_is_nowhere(
     assert MARKER not in caplog.text
 
 
-def test_h8_restored_forks_with_rows_of_their_own_lose_the_message_too(
+def test_h8_restored_forks_are_listed_and_lose_the_message_one_by_one(
     dsn: str, tmp_path: Path
 ) -> None:
     async def exports(api: Api, names: list[str]) -> list[bytes]:
@@ -246,7 +247,8 @@ def test_h8_restored_forks_with_rows_of_their_own_lose_the_message_too(
             manifest = await back_up(old.service, destination)
             for number, erased_before in enumerate((False, False, True, True)):
                 if number == 2:
-                    await command(dsn, old_api, "erase-message", "chat", str(SEQ), "--yes")
+                    for name in names:
+                        await command(dsn, old_api, "erase-message", name, str(SEQ), "--yes")
                     await old.archived()
                     manifest = await back_up(old.service, destination)
                 new = await life(tmp_path / str(number), shards=7).start()
@@ -259,7 +261,9 @@ def test_h8_restored_forks_with_rows_of_their_own_lose_the_message_too(
                         assert await exports(api, names) == await exports(old_api, names)
                     else:
                         assert all(MARKER.encode() in each for each in await exports(api, names))
-                        await ask(api, "DELETE", f"{names[-1]}/messages/{SEQ}")
+                        paths = [f"{name}/messages/{SEQ}" for name in names]
+                        erased = [await ask(api, "DELETE", path) for path in paths]
+                        assert [each["forks"] for each in erased] == [[names[1]], [], []]
                     await new.vacuum()
                     assert not any(MARKER.encode() in each for each in await exports(api, names))
                     assert files_with(tmp_path / str(number), MARKER.encode()) == []

@@ -284,7 +284,8 @@ async def test_h8_the_log_completes_a_fork_of_a_repaired_state_and_erases_its_me
         replica.store.backup(behind)
 
     await old.service.forks.fork_context("chat", Fork(), "fork", on_progress=keep_state)
-    await old.service.erasures.erase_message("chat", 1)
+    for name in ("chat", "fork"):
+        await old.service.erasures.erase_message(name, 1)
     await old.kill()
     with closing(connect(behind, REAL_DISK)) as database:
         database.execute("DELETE FROM messages WHERE row_id=?", (rowid(1, 2),))

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import contextstore
-from contextstore import Context, ForkedFrom, Store
+from contextstore import Context, Store
 from contextstore.core.errors import parse_error
 from support.nodes.contextstore_process import RunningNode
 
@@ -241,7 +241,7 @@ def test_a_fork_begins_with_the_history_and_goes_its_own_way(chat: Context) -> N
     fork = chat.fork(1, metadata={"branch": 2})
     assert fork.append({"role": "assistant", "content": "Another answer."}).seq == 2
     assert [message["seq"] for message in fork.history()] == [1, 2]
-    assert fork.info().metadata == {"branch": 2}
+    assert fork.info().metadata == {"branch": 2, "forked_from": chat.id, "forked_at_seq": 1}
     assert "Another answer." not in str(list(chat.history()))
 
 
@@ -275,11 +275,10 @@ def test_forks_are_listed_with_their_source(node: RunningNode) -> None:
         source = store.context("source")
         source.append(QUESTION, ANSWER)
         fork = source.fork(seq=1, id="copy")
-        (found,) = store.list(forked_from="source")
-        assert (found.id, found.forked_from) == (
-            fork.id,
-            ForkedFrom("source", 1),
-        ) and fork.id == "copy"
+        (found,) = store.list(metadata={"forked_from": "acme:source"})
+        assert (found.id, found.metadata["forked_at_seq"]) == (fork.id, 1) and fork.id == "copy"
+        erased = source.erase_message(1)
+        assert (erased.forks, erased.forks_complete) == (["copy"], True)
 
 
 def test_any_id_is_one_context(store: Store) -> None:

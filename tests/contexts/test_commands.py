@@ -32,11 +32,9 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
-    HideCopies,
     KeyUse,
     NewHead,
     NoteArchived,
-    Original,
     PatchMessageMetadata,
     PatchMetadataCommand,
     PinMessage,
@@ -237,7 +235,7 @@ GOLDEN: list[tuple[Command, str]] = [
             Upload("c"),
         ),
         "94a66c6f61642f310193a16e0291980491c4016d9195c40169050607c401649195c4016b0809c40164c4"
-        "0172919201c40177c0909097a16380000000c090",
+        "0172919201c40177c0909096a16380000000a0",
     ),
     (EndRestore(1, "b", 2, True), "95ac6261636b75702d656e642f3101a16202c3"),
     (RestorePolicies(1, "b", [], True), "95b16261636b75702d706f6c69636965732f3101a16290c3"),
@@ -251,10 +249,6 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (ResetClock(1), "92ad72657365742d636c6f636b2f3101"),
     (ResetTimes("c", 1, RULES), "94ad72657365742d74696d65732f31a163019401020304"),
-    (
-        HideCopies(1, Original("c", b"a", 2), None),
-        "94ad686964652d636f706965732f310193a163c4016102c0",
-    ),
     (
         ShareContext("c", 1, RULES, RecallScope("t:", "k", "v")),
         "95a773686172652f31a16301940102030493a2743aa16ba176",

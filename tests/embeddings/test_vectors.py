@@ -112,18 +112,6 @@ async def test_texts_that_the_model_refuses_do_not_pause_it_for_others(
         assert "embeddings failed" not in caplog.text
 
 
-@pytest.mark.slow
-async def test_a_fork_takes_the_vectors_of_its_source_and_outlives_it(tmp_path: Path) -> None:
-    async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
-        await node.chat("c", TRAIN, DOG)
-        await search(node, "puppy")
-        fork = await node.fork("c")
-        await search(node, "puppy", fork)
-        await node.purge("c")
-        assert await search(node, "puppy", fork) == [2]
-        assert model.texts.count(DOG) == 1
-
-
 async def test_a_search_stays_on_its_branch(tmp_path: Path) -> None:
     async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
         await node.chat("c", TRAIN, DOG)
@@ -136,11 +124,13 @@ async def test_erasure_and_purge_remove_vectors_without_the_model(tmp_path: Path
     async with topic_model() as model, served(tmp_path, embeddings=model.options()) as node:
         await node.chat("c", TRAIN, DOG)
         await node.chat("purged", SOUP)
-        for context_id in ("c", await node.fork("c"), "purged"):
+        fork = await node.fork("c")
+        for context_id in ("c", fork, "purged"):
             await search(node, "puppy", context_id)
         assert all(has_vector(tmp_path, model, text) for text in (TRAIN, DOG, SOUP))
         model.status = 503
-        await node.ask("DELETE", "/contexts/c/messages/2")
+        for context_id in ("c", fork):
+            await node.ask("DELETE", f"/contexts/{context_id}/messages/2")
         await node.purge("purged")
         await until_true(
             lambda: not any(has_vector(tmp_path, model, text) for text in (DOG, SOUP)),

@@ -60,7 +60,7 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     await other.stop()
 
 
-async def test_the_file_of_an_erased_message_leaves_forks_and_the_next_backup(
+async def test_the_file_of_an_erased_message_leaves_with_its_last_copy_and_the_next_backup(
     node: NodeLife,
 ) -> None:
     destination, erased, kept = in_memory(), content(0.5), content(0.5)
@@ -69,6 +69,8 @@ async def test_the_file_of_an_erased_message_leaves_forks_and_the_next_backup(
     await node.service.forks.fork_context("a", Fork(), "fork")
     await back_up(node, destination)
     await node.service.erasures.erase_message("a", 1)
+    assert await readable(node.service, "fork", erased, kept) == [erased, kept]
+    await node.service.erasures.erase_message("fork", 1)
 
     assert await readable(node.service, "fork", erased, kept) == [kept]
     assert await stored_bytes(node) == len(kept)

@@ -113,3 +113,21 @@ def test_a_child_of_one_of_its_responses_leaves_a_conversation_as_it_is(
     assert [said for _, said in model.said()] == ["One", "Re: One", "Other"]
     assert context_of(child) != name
     assert listed(gateway, name) == ["One", "Re: One", "Two", "Re: Two"]
+
+
+def test_deletions_and_the_erasure_of_a_user_reach_the_forks_of_a_conversation(
+    gateway: Gateway, model: Model, store: Store
+):
+    http, name = gateway.http, create(gateway)
+    path = f"/conversations/{name}"
+    child = gateway.ask("Other", gateway.ask("Secret", conversation=name))
+    gateway.ask("Two", conversation=name)
+    items = http.get(f"{path}/items", params={"order": "asc"}).json()["data"]
+
+    for item in items[:3]:  # The fork has a message of its own with the seq of "Two".
+        http.delete(f"{path}/items/{item['id']}").raise_for_status()
+    gateway.ask("More", child)
+    assert [said for _, said in model.said()] == ["Other", "Re: Other", "More"]
+
+    http.post(path, json={"metadata": {"user": name}}).raise_for_status()
+    assert store.erase(metadata={"user": name}).ids == sorted([name, context_of(child)])

@@ -33,7 +33,7 @@ async def test_an_erased_message_keeps_its_seq_and_its_id() -> None:
 
         erased = await api.call("DELETE", f"{CHAT}/messages/by-id/q%2F2")
 
-        assert erased.json == {"seq": 3, "version": 2}
+        assert erased.json == {"seq": 3, "version": 2, "forks": [], "forks_complete": True}
         assert (await api.call("DELETE", f"{CHAT}/messages/3")).json == erased.json
         tombstone = (await api.get(f"{CHAT}/messages")).json["messages"][2]
         assert tombstone.pop("inserted_at")

@@ -8,11 +8,8 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import ContextNotFound
 from context_node.contexts.api.requests import Fork
-from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.replication.shards import shard_for
-from context_node.service.privacy.selections import FIRST_PAGE, Selector
 from context_node.service.transfer import forks
 from support.disks.stored_text import packed_rows
 from support.nodes.node_service import node_api, text
@@ -39,7 +36,8 @@ async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) ->
         assert again.json == first.json
         fork = f"/v1/contexts/{first.json['id']}"
         assert first.headers["Location"] == fork
-        assert (first.json["last_seq"], first.json["metadata"]) == (12, {"user": "42"})
+        metadata = {"user": "42", "forked_from": "c1", "forked_at_seq": 12}
+        assert (first.json["last_seq"], first.json["metadata"]) == (12, metadata)
         window = (await api.get(f"{fork}/context")).json
         assert window["messages"] == windows[11]["messages"]
 
@@ -49,7 +47,8 @@ async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) ->
             response = await api.call("POST", f"{fork}/messages", {"message": message})
             assert response.json["seq"] == seq
         second = await api.call("POST", f"{fork}/fork", {"metadata": {}})
-        assert (second.json["last_seq"], second.json["metadata"]) == (13, {})
+        metadata = {"forked_from": first.json["id"], "forked_at_seq": 13}
+        assert (second.json["last_seq"], second.json["metadata"]) == (13, metadata)
 
         for body, status in (({"seq": 99}, 404), ({"id": "c1"}, 409), ({"seq": -1}, 400)):
             assert (await api.call("POST", f"{path}/fork", body)).status == status
@@ -216,9 +215,8 @@ async def test_a_fork_has_a_streaming_message_as_it_was_when_its_window_was_read
 
 
 @pytest.mark.parametrize("before", ["load_rows", "finish_load"])
-@pytest.mark.parametrize("is_purge", [False, True])
 async def test_h8_an_erasure_during_the_copy_reaches_the_fork(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str, is_purge: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str
 ) -> None:
     """The erasure comes after the text was read: before the load has begun, or before its end."""
     node = await life(tmp_path).start()
@@ -228,21 +226,15 @@ async def test_h8_an_erasure_during_the_copy_reaches_the_fork(
 
     async def erase_first(*arguments: Any, **keywords: Any) -> Any:
         monkeypatch.undo()
-        if is_purge:
-            await service.selections.erase(Selector("c1", {}), FIRST_PAGE, NO_ACTOR)
-        else:
-            await service.erasures.erase_message("c1", 1)
+        await service.erasures.erase_message("c1", 1)
+        assert await service.erasures.find_forks("c1", 1, "") == ([], True)
         return await step(*arguments, **keywords)
 
     monkeypatch.setattr(service.loads, before, erase_first)
-    if is_purge:
-        with pytest.raises(ContextNotFound):
-            await service.forks.fork_context("c1", Fork(), ELSEWHERE)
-    else:
-        await service.forks.fork_context("c1", Fork(), ELSEWHERE)
-        assert [each.get("erased") for each in await history(service, ELSEWHERE)] == [True, None]
+    await service.forks.fork_context("c1", Fork(), ELSEWHERE)
+    assert [each.get("erased") for each in await history(service, ELSEWHERE)] == [True, None]
     await node.flush_all()
-    assert sum(len(packed_rows(each.store)) for each in node.replicas) == (0 if is_purge else 4)
+    assert sum(len(packed_rows(each.store)) for each in node.replicas) == 4
     await node.stop()
 
 
@@ -260,3 +252,13 @@ async def test_h4_two_requests_with_one_key_make_one_fork_of_many_slices(
     assert await history(node.service, ELSEWHERE) == await history(node.service, "c1")
     assert not any(each.machine.uploads for each in node.replicas)
     await node.stop()
+
+
+async def test_metadata_without_room_for_the_source_is_refused(tmp_path: Path) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "Hello", metadata={"note": "x" * 16_370})
+
+        refused = await one.api.call("POST", "/v1/contexts/chat/fork", {})
+
+        assert refused.status == 413 and b"smaller metadata" in refused.body
+        assert await one.ids() == {"chat"}

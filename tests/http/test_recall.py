@@ -197,7 +197,8 @@ async def test_h8_an_erased_message_leaves_its_blocks_and_is_not_recalled_again(
         version = (await ask(api))["version"]
         await api.call("POST", f"{CHAT}/fork", {"id": "f"})
 
-        assert (await api.call("DELETE", f"{CHAT}/messages/1")).status == 200
+        for path in (CHAT, "/v1/contexts/f"):
+            assert (await api.call("DELETE", f"{path}/messages/1")).status == 200
         await ask(api, "Was my locker code noted?")
 
         for path in (CHAT, "/v1/contexts/f"):

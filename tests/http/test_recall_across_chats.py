@@ -242,6 +242,20 @@ async def test_h8_no_fork_backup_or_file_keeps_a_quote(tmp_path: Path) -> None:
         assert files and not [path for path in files if b"zq4711" in path.read_bytes()]
 
 
+async def test_a_chat_does_not_recall_from_its_source_or_the_forks_of_either(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("first", SECRET, recall=RECALL)
+        for source, name in (("first", "own"), ("first", "sibling"), ("own", "later")):
+            await chats.call("POST", f"{source}/fork", {"id": name})
+        await chats.call("DELETE", "own/messages/1")
+
+        await chats.say("own", QUESTION)
+
+        assert SECRET not in await chats.window("own")
+
+
 async def test_a_fork_lacks_the_thinking_that_followed_a_quote(tmp_path: Path) -> None:
     thinking = {"type": "thinking", "thinking": "Hm.", "signature": "signed"}
     answer = {"role": "assistant", "content": [thinking, {"type": "text", "text": "That one."}]}

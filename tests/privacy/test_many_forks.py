@@ -1,81 +1,82 @@
-"""S1, H8: an erasure in many forks hides them at once, and then takes one at a time."""
+"""S1, H8: an erasure lists the forks of its context, and many erasures take one turn each."""
 
 import asyncio
 from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from context_node.cli.commands import main
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.apply import erasures
 from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.commands import EraseMessage, Rules
 from context_node.replication import command_needs
 from context_node.replication.maintenance.context_cache import context_bytes
-from context_node.service import lookups
+from context_node.security.api_keys import KeyRing, create_key
+from context_node.security.key_format import Scope
 from context_node.service.privacy import message_erasures
 from context_node.tokens.counting import CACHE
-from support.machine.waiting import until
+from contextstore import AsyncStore
 from support.nodes.running_nodes import BY_HAND, append, history
 from support.nodes.served_nodes import served
 
 
-async def test_h8_forks_are_hidden_from_the_first_entry_and_erased_after_a_kill(
+async def test_h8_an_erasure_lists_the_forks_that_keep_the_message(tmp_path: Path) -> None:
+    file, both = tmp_path / "keys", (Scope.READ, Scope.WRITE)
+    keys = [
+        create_key(file, "app", scopes=both).plain,
+        create_key(file, "acme", scopes=both, prefix="acme:").plain,
+        create_key(file, "writer", scopes=(Scope.WRITE,)).plain,
+    ]
+    async with (
+        served(tmp_path / "data", keyring=KeyRing(file), shards=2) as one,
+        AsyncStore(one.url, keys[0]) as store,
+    ):
+        await append(one.node.service, "acme:chat", "Hello", "My password is swordfish.")
+        chat = store.context("acme:chat")
+        await chat.fork(1, id="acme:earlier")
+        await chat.fork(id="support", metadata={"user": "bob"})
+        deleted = await chat.fork(id="acme:deleted")
+        await deleted.fork(id="acme:further")
+        await deleted.delete()
+
+        listed = []
+        for key in keys:
+            async with AsyncStore(one.url, key) as caller:
+                erased = await caller.context("acme:chat").erase_message(2)
+            listed.append((erased.forks, erased.forks_complete))
+
+        assert listed == [
+            (["acme:deleted", "support"], True),
+            (["acme:deleted"], True),
+            ([], False),
+        ]
+        assert "swordfish" in str(await history(one.node.service, "support"))
+        assert (await deleted.erase_message(2)).forks == ["acme:further"]
+
+
+async def test_h8_an_erasure_says_if_its_list_of_forks_is_incomplete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lookups, "LOCAL_WAIT_S", 0.0)
-    monkeypatch.setattr(message_erasures, "FINISH_S", 1e6)
-
     async def fail(*_arguments: Any) -> None:
-        raise Unavailable("The node dies here.")
+        raise Unavailable("The shard has no leader.")
 
+    monkeypatch.setattr(message_erasures, "FORKS_MAX", 1)
     async with served(tmp_path, shards=2) as one:
         await one.chat("chat", "My password is swordfish.", "Thanks.")
-        await one.chat("other", "Hello")
-        family = ["chat", *[await one.fork("chat") for _ in range(5)]]
-        replay = await one.node.service.streams.subscribe(family[-1], 0)
-        monkeypatch.setattr(one.node.service.erasures, "erase_copy", fail)
-        assert (await one.api.call("DELETE", "/v1/contexts/chat/messages/1")).status == 503
+        for name in ("a", "b"):
+            await one.fork("chat", id=name)
 
-        said = {"message": {"role": "user", "content": "More."}}
-        for name in family:
-            for path in ("", "/context", "/messages", "/context?at_version=1", "/search?q=my"):
-                assert (await one.api.get(f"/v1/contexts/{name}{path}")).status == 503
-            for path, body in (("messages", said), ("fork", {})):
-                assert (
-                    await one.api.call("POST", f"/v1/contexts/{name}/{path}", body)
-                ).status == 503
-        preview = {"context": family[-1], "include_window": True}
-        assert (await one.api.call("POST", "/v1/policies/preview", preview)).status == 503
-        with pytest.raises(Unavailable):
-            await replay.next(0)
-        for path in ("/contexts", "/search?q=password", "/contexts/other/context"):
-            assert "swordfish" not in str(await one.ask("GET", path))
+        words = ["erase-message", "chat", "1", "--yes", "--url", one.url]
+        cut = await asyncio.to_thread(CliRunner().invoke, main, words)
+        monkeypatch.setattr(one.node.service.lists, "read_index", fail)
+        failed = await one.ask("DELETE", "/contexts/chat/messages/2")
 
-        monkeypatch.setattr(message_erasures, "FINISH_S", 0.01)
-        await one.node.restart(hard=True)
-
-        replicas = one.node.replicas
-        await until(lambda: not any(each.machine.erasing for each in replicas), "the erasure")
-        for name in family:
-            assert (await history(one.node.service, name))[0]["erased"]
-
-
-async def test_s1_each_large_fork_renews_the_deadline_of_the_request(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(message_erasures, "TOKENS_AT_ONCE", 1)
-    renewed = []
-    async with served(tmp_path) as one:
-        await one.chat("chat", "My password is swordfish.", "Thanks.")
-        for _ in range(3):
-            await one.fork("chat")
-
-        await one.node.service.erasures.erase_message(
-            "chat", 1, on_progress=lambda: renewed.append(asyncio.current_task())
-        )
-
-    assert renewed == [asyncio.current_task()] * 4
+        assert "copy of it:\n  a\nNot all forks" in cut.stdout
+        assert (failed["forks"], failed["forks_complete"]) == ([], False)
+        assert all(each["erased"] for each in await history(one.node.service, "chat"))
 
 
 async def test_s1_a_log_with_many_erasures_is_applied_in_bounded_memory_and_turns(
@@ -133,6 +134,26 @@ async def test_h8_many_past_windows_lose_their_summaries_in_several_entries(
             assert "swordfish" not in str(window)
         records = replica.store.query("SELECT record FROM rewrites")
         assert len(records) > 12 and not any(b"swordfish" in record for (record,) in records)
+
+
+async def test_a_fork_during_an_erasure_of_several_entries_has_readable_windows(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path, shards=1) as one:
+        await one.chat("chat", "My password is swordfish.", "Thanks.", "Bye.")
+        body = {"covers": [1, 2], "replacement": [{"role": "user", "content": "On swordfish."}]}
+        await one.ask("POST", "/contexts/chat/compact", body)
+        chat, (replica,) = await one.ask("GET", "/contexts/chat"), one.node.node.shards.replicas()
+        incarnation, version = int(chat["incarnation"]), chat["version"]
+        await replica.propose(
+            EraseMessage("chat", 1, Rules(), incarnation, 1, last_version=version)
+        )
+
+        fork = await one.fork("chat")
+        await one.ask("PUT", f"/contexts/{fork}/messages/3/pin")
+
+        window = await one.ask("GET", f"/contexts/{fork}/context?at_version={version + 1}")
+        assert "Bye." in str(window)
 
 
 async def test_h8_an_erasure_needs_no_vocabulary(

@@ -160,7 +160,7 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         for name in ("purged", "ana", "reused", "kept"):
             await old.chat(name, "first", "secret", metadata={"user": name})
         fork = await old.fork("purged")
-        await old.fork("ana", metadata={})
+        await old.fork("ana")
         copies = [await old.fork("kept") for _ in range(3)]
         summary = {"covers": [1, 2], "replacement": [{"role": "user", "content": "a secret"}]}
         await old.ask("POST", "/contexts/kept/compact", summary)
@@ -171,8 +171,9 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         await old.ask("POST", "/erasures", {"metadata": {"user": "ana"}})
         await old.chat("later", "Hello")
         await old.purge("later")
-        await old.ask("DELETE", "/contexts/kept/messages/2")
-        assert "Saved 8 new" in await run(old, "erasures", folder)
+        for name in ("kept", *copies[1:]):
+            await old.ask("DELETE", f"/contexts/{name}/messages/2")
+        assert "Saved 7 new" in await run(old, "erasures", folder)
         assert "Saved 0 new" in await run(old, "erasures", folder)
 
     async with served(tmp_path / "new", clock, shards=3) as new:
@@ -188,12 +189,13 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         monkeypatch.setattr(service.backups, "repeat_erasures", while_closed)
         said = await run(new, "restore", folder)
 
-        assert "Erased 3 contexts and 4 messages" in said
+        assert "Erased 3 contexts and 3 messages" in said
         assert await new.ids() == {"reused", "kept", fork, *copies}
-        for name, part in itertools.product(("kept", *copies), ("export", "context")):
+        for name, part in itertools.product(("kept", *copies[1:]), ("export", "context")):
             body = (await new.api.get(f"/v1/contexts/{name}/{part}")).body
             assert b"first" in body and b"secret" not in body, (name, part)
-        assert b"secret" in (await new.api.get(f"/v1/contexts/{fork}/export")).body
+        for name in (fork, copies[0]):
+            assert b"secret" in (await new.api.get(f"/v1/contexts/{name}/export")).body
         events = (await new.ask("GET", "/audit?action=purgeContext"))["events"]
         assert [event["cause"] == "restore" for event in events] == [True] * 3 + [False] * 5
 

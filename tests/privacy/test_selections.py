@@ -26,18 +26,16 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def fill(one: Served) -> tuple[set[str], set[str]]:
-    """The contexts of Ana, of which 4 are hers only as forks, and those of others."""
+    """The contexts of Ana, of which 3 are forks, and those of others."""
     await one.chat("template", "Welcome")
     others = {"template", await one.fork("template", **OTHER)}
     for name in ("a-1", "a-2", "a-3"):
         await one.chat(name, "secret\u2028", "more", **ANA)
     await one.ask("DELETE", "/contexts/a-3")
-    own = await one.fork("template", **ANA)
-    matching = await one.fork("a-1")
-    middle = await one.fork(matching, **OTHER)
-    forks = {await one.fork(source, **OTHER) for source in (middle, own, "a-3", "a-1")}
+    middle = await one.fork("a-1")
+    forks = {await one.fork("template", **ANA), await one.fork(middle), await one.fork("a-3")}
     await one.purge(middle)
-    return {"a-1", "a-2", "a-3", own, matching, *forks}, others
+    return {"a-1", "a-2", "a-3", *forks}, {*others, await one.fork("a-1", **OTHER)}
 
 
 async def command(one: Served, *words: str) -> Result:
@@ -55,22 +53,11 @@ async def test_an_erasure_takes_what_its_dry_run_names_with_forks_of_forks(tmp_p
 
         assert await one.ids() == others
         for each in (planned, receipt):
-            assert (each.ids, each.contexts, each.forks, each.messages) == (sorted(own), 9, 4, 16)
+            assert (each.ids, each.contexts, each.messages) == (sorted(own), 6, 11)
         assert len(receipt.request_ids) > 1 and again.contexts == 0
 
 
-async def test_forks_of_an_earlier_context_with_the_same_id_stay(tmp_path: Path) -> None:
-    async with served(tmp_path) as one:
-        await one.chat("chat", "Hello", **OTHER)
-        fork = await one.fork("chat")
-        await one.purge("chat")
-        await one.chat("chat", "Hello", **ANA)
-
-        assert (await one.ask("POST", "/erasures", ANA))["ids"] == ["chat"]
-        assert await one.ids() == {fork}
-
-
-@pytest.mark.parametrize("works", range(4))
+@pytest.mark.parametrize("works", range(3))
 async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, works: int
 ) -> None:
@@ -92,24 +79,6 @@ async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
         async with AsyncStore(one.url) as store:
             await store.erase(metadata={"user": "ana"})
         assert await one.ids() == others
-
-
-async def test_a_fork_that_is_made_during_the_erasure_goes_too(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with served(tmp_path, shards=1) as one:
-        await one.chat("chat", "secret", **ANA)
-        purge = one.node.service.selections.purge_in_shard
-
-        async def fork_first(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
-            if contexts[0][0] == "chat":
-                await one.fork("chat", **OTHER)
-            return await purge(shard, contexts, actor)
-
-        monkeypatch.setattr(one.node.service.selections, "purge_in_shard", fork_first)
-
-        assert (await one.ask("POST", "/erasures", ANA))["forks"] == 1
-        assert not await one.ids()
 
 
 async def test_a_selector_that_may_be_a_mistake_erases_nothing(tmp_path: Path) -> None:
@@ -154,17 +123,6 @@ async def test_a_value_selects_no_other_user_whose_value_looks_alike(tmp_path: P
             assert sorted(exported) == planned.ids == ids, value
 
 
-async def test_an_export_has_no_fork_of_another_user(tmp_path: Path) -> None:
-    async with served(tmp_path, shards=1) as one, AsyncStore(one.url) as store:
-        await one.chat("chat", "Hello", **ANA)
-        await one.fork("chat", **OTHER)
-        shared = await one.fork("chat", metadata={"shared": True})
-
-        exported = {line["id"] async for line in store.export(metadata={"user": "ana"})}
-
-        assert exported == {"chat", shared}
-
-
 async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> None:
     async with served(tmp_path / "data") as one, AsyncStore(one.url) as store:
         own, others = await fill(one)
@@ -193,7 +151,7 @@ async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> N
         assert [each.exit_code for each in (by_command, *imports)] == [0, 0, 0]
         lines = (tmp_path / "b.jsonl").read_bytes().splitlines()
         assert lines == sorted(file.read_bytes().splitlines())
-        assert len(before) == 5 and await one.ids() == {line["id"] for line in before} | others
+        assert len(before) == 6 and await one.ids() == {line["id"] for line in before} | others
         by_id = {line["id"]: line for line in await exported()}
         assert before == [*by_id.values()]
         assert by_id["a-3"]["deleted"] and by_id["a-2"]["retention"] == "30d"

@@ -1,34 +1,14 @@
-"""The erasure of a message across tenants, and during a backup."""
+"""The erasure of a message during a backup."""
 
 from pathlib import Path
 
 import pytest
 
 from context_node.backup.pages import Query, RowsQuery
-from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Fork
-from context_node.contexts.shard.audit import Actor
 from context_node.service.transfer import backups
 from support.nodes.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
-from support.nodes.running_nodes import append, history, life
-
-
-async def test_s6_a_tenant_erases_its_own_messages_but_not_those_of_a_template(
-    tmp_path: Path,
-) -> None:
-    node = await life(tmp_path, shards=1).start()
-    service, tenant = node.service, Actor(prefix="acme:")
-    await append(service, "template", "shared")
-    await service.forks.fork_context("template", Fork(), "acme:chat")
-    await append(service, "acme:chat", "own")
-    await service.forks.fork_context("acme:chat", Fork(), "support")
-
-    with pytest.raises(Unprocessable):
-        await service.erasures.erase_message("acme:chat", 1, tenant)
-    await service.erasures.erase_message("acme:chat", 2, tenant)
-
-    assert [each.get("erased") for each in await history(service, "support")] == [None, True]
-    await node.stop()
+from support.nodes.running_nodes import append, life
 
 
 async def test_a_backup_has_no_rows_from_before_an_erasure_during_its_run(

@@ -40,7 +40,7 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
                 name, PutContext(metadata={"user": name}, retention=retention)
             )
             await append(service, name, "Hello", key="k")
-        await service.forks.fork_context("ana", Fork(metadata={}), "fork")
+        await service.forks.fork_context("ana", Fork(), "fork")
 
         async def are_quiesced() -> bool:
             return all(one.is_quiesced and not one.has_changes for one in replicas)

@@ -23,7 +23,7 @@ from context_node.contexts.api.requests import (
     PutContext,
 )
 from context_node.contexts.api.searches import SearchContexts
-from context_node.contexts.api.views import ContextView, ForkedFrom
+from context_node.contexts.api.views import ContextView
 from context_node.contexts.shard.index_terms import FIELDS_MAX
 from context_node.service import positions
 from context_node.service.search import searches
@@ -77,7 +77,6 @@ def model_list(views: list[ContextView], asked: dict[str, Any]) -> list[str]:
         for view in sorted(views, key=lambda view: (times[asked["order"]](view), view.id))
         if view.id.startswith(asked["prefix"])
         and asked["status"] in ("any", view.status)
-        and asked["forked_from"] in (None, view.forked_from and view.forked_from.id)
         and all(str(view.metadata.get(name)) == text for name, text in asked["metadata"].items())
     ]
 
@@ -100,16 +99,17 @@ def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -
             for context_id in ids:
                 with suppress(ApiError):
                     views.append(await node.service.reads.get_context(context_id))
-            sources = [view.forked_from.id for view in views if view.forked_from]
+            sources = [*filter(None, (view.metadata.get("forked_from") for view in views))]
             stored = [replica.stored_index for replica in node.replicas]
             for _ in range(12):
-                asked = {
+                asked: dict[str, Any] = {
                     "order": rng.choice(["id", "-updated_at", *["-last_message_at"] * 2]),
                     "prefix": rng.choice(["", rng.choice(PREFIXES)]),
                     "status": rng.choice(["active", "any", "any", "tombstoned"]),
                     "metadata": dict(rng.sample([("user", "1"), ("kind", "x")], rng.randint(0, 2))),
-                    "forked_from": rng.choice(sources) if sources and rng.random() < 0.2 else None,
                 }
+                if sources and rng.random() < 0.2:
+                    asked["metadata"]["forked_from"] = rng.choice(sources)
                 found = await list_ids(node.service, rng.choice([1, 3, 50]), **asked)
                 assert found == model_list(views, asked), asked
                 listed += len(found)
@@ -246,33 +246,6 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
         assert (
             await service.reads.get_context(await fork(service, "chat", seq=4))
         ).preview == grown
-        await node.stop()
-
-    run(check())
-
-
-def test_descendants_are_found_across_a_purged_fork(tmp_path: Path) -> None:
-    async def check() -> None:
-        node = await life(tmp_path, maintenance=BY_HAND).start()
-        service = node.service
-        await append(service, "root", "one", "two")
-        child, other = await fork(service, "root", seq=1), await fork(service, "root")
-        middle = await fork(service, child)
-        leaf = await fork(service, middle, metadata={"user": "someone else"})
-        await service.writes.purge_context(middle)
-
-        for _ in ("pending", "stored"):
-            assert (await service.reads.get_context(child)).forked_from == ForkedFrom("root", 1)
-            assert await sidebar(service, forked_from="root") == [other, child]
-            assert await sidebar(service, forked_from=middle) == [leaf]
-            assert await sidebar(service, descends_from="root") == [leaf, other, child]
-            assert await sidebar(service, descends_from=child) == [leaf]
-            assert await sidebar(service, descends_from=other) == []
-            await node.flush_all()
-        await service.writes.purge_context("root")
-        assert await sidebar(service, descends_from="root") == [leaf, other, child]
-        await append(service, "root", "Another chat with the same id")
-        assert await sidebar(service, descends_from="root") == []
         await node.stop()
 
     run(check())

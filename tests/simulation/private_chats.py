@@ -1,8 +1,8 @@
 """Clients whose chats have a file, forks and a retention, and who hide and erase a message.
 
 With one wrong clock, no chat expires early and none gets a wrong time. An erasure that was
-acknowledged holds in every fork, and one that was interrupted in all or in none (H8). No node
-returns a window with a message that is hidden (W11).
+acknowledged holds, and the forks keep their copies (H8). No node returns a window with a message
+that is hidden (W11).
 """
 
 import asyncio
@@ -68,15 +68,16 @@ class PrivateChats:
             if chosen.random() < 0.2:
                 await self._hide(chosen, name)
             elif chat.is_erased:
-                await self._check(chat, chosen.choice((chat.id, *chat.forks)), life, is_erased=True)
+                context_id = chosen.choice((chat.id, *chat.forks))
+                await self._check(chat, context_id, life, is_erased=context_id == chat.id)
             elif len(chat.forks) < FORKS_MAX:
                 await ask(life, lambda service: service.forks.fork_context(chat.id, Fork(), name))
                 chat.forks.append(name)
-            elif not chat.is_asked:  # only once, so that the cluster must finish it alone
+            else:
                 chat.is_asked = True
                 await ask(life, lambda service: service.erasures.erase_message(chat.id, 1))
                 chat.is_erased = True
-                self._validator.mark("a message with a file was erased in its forks")
+                self._validator.mark("a message with a file was erased")
 
     async def _hide(self, chosen: Random, name: str) -> None:
         """Hide or clear the first of two messages and show it again, each on any node."""
@@ -91,8 +92,8 @@ class PrivateChats:
             self._validator.check(has_it != hides, "W11", f"{name} has its message: {has_it}")
         self._validator.mark("a hidden message was shown again")
 
-    async def _check(self, chat: Chat, context_id: str, life: Any, is_erased: bool | None) -> bool:
-        """Check a context on one node. Returns whether it has lost its first message."""
+    async def _check(self, chat: Chat, context_id: str, life: Any, is_erased: bool | None) -> None:
+        """Check a context on one node."""
 
         async def read(service: Service) -> tuple[bool, bool, str]:
             has_lost = "erased" in (await history(service, context_id))[0]
@@ -104,32 +105,23 @@ class PrivateChats:
             has_lost, has_file, updated_at = await self._clients.ask(life, read)
         except ContextNotFound:
             check(False, "CLOCK", f"{context_id} has expired early")
-            return False
+            return
         check(is_erased in (None, has_lost), "H8", f"{context_id} has lost its message: {has_lost}")
         check(has_file != has_lost, "H8", f"{context_id} has its file: {has_file}")
         check(self._ahead_ms(updated_at) <= SKEW_MS, "CLOCK", f"{context_id} is of {updated_at}")
-        return bool(has_lost)
 
     def _ahead_ms(self, time: str) -> float:
         true_ms = START_MS + self._clients.world.loop.time() * 1000
         return datetime.fromisoformat(time).timestamp() * 1000 - true_ms
 
     async def validate_all(self) -> None:
-        """After recovery: every erasure that began has ended, and writes get the right time."""
+        """After recovery: acknowledged erasures hold, and writes get the right time."""
         world = self._clients.world
-        await world.until(
-            lambda: not any(one.machine.erasing for life in world.lives for one in life.replicas),
-            60,
-            "H8",
-            lambda: "an erasure was not finished",
-        )
         for chat in self._chats:
             expected = None if chat.is_asked and not chat.is_erased else chat.is_erased
-            for context_id in (chat.id, *chat.forks):
-                lost = await _patiently(self._check, chat, context_id, world.lives[0], expected)
-                self._validator.mark("an interrupted erasure was finished", lost and not expected)
-                # The source loses its copy also if the shard of a fork is down.
-                expected = True if lost and context_id != chat.id else chat.is_erased or None
+            await _patiently(self._check, chat, chat.id, world.lives[0], expected)
+            for context_id in chat.forks:
+                await _patiently(self._check, chat, context_id, world.lives[0], False)
         for number, life in enumerate(world.lives):
             time = await _patiently(self._clients.ask, life, _time_of(f"last-{number}"))
             self._validator.check(abs(self._ahead_ms(time)) <= SKEW_MS, "CLOCK", f"it is {time}")

@@ -149,7 +149,9 @@ def test_h8_followers_apply_an_erasure_without_waiting_for_a_tick(
         assert leader.node is not None
         monkeypatch.setattr(Engine, "tick", lambda _: {})
 
-        erased = await leader.run(leader.node.service.erasures.erase_message("c0", 1))
+        erasures = leader.node.service.erasures
+        erased = await leader.run(erasures.erase_message("c0", 1))
+        await leader.run(erasures.find_forks("c0", 1, ""))  # as the route does
 
         await asyncio.sleep(TICK_S)
         versions = sorted([await local_version(life) for life in world.lives])

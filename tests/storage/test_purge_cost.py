@@ -44,7 +44,7 @@ def copy_chats(path: str) -> None:
             flush = StateChanges(applied)
             for ordinal, (row, packed) in enumerate(chats, machine.next_ordinal):
                 name, meta = f"{row.id}-{copy}", read_record(row.record)[0]
-                terms = index_terms(name, meta.metadata, None)
+                terms = index_terms(name, meta.metadata)
                 flush.contexts.append(
                     context_row(ordinal, name, meta, row.record, NO_PREAMBLE, terms)
                 )

@@ -95,7 +95,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         for order in ("id", "-updated_at", "-last_message_at")
         for query in (
             *("", "prefix=acme", "prefix=<chat>", "prefix=%25", "metadata.kind=chat"),
-            *("forked_from=<chat>", "descends_from=<chat>"),
+            "metadata.forked_from=<chat>",
         )
     ],
     "eraseContexts": [

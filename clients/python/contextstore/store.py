@@ -44,6 +44,7 @@ from contextstore.core.responses import (
     Appended,
     ContextInfo,
     ContextList,
+    Erased,
     File,
     KeyInfo,
     Page,
@@ -174,7 +175,6 @@ class Store:
         prefix: str = "",
         *,
         metadata: Mapping[str, Any] | None = None,
-        forked_from: str | None = None,
         status: str = "active",
         newest_first: bool = False,
     ) -> Generator[ContextInfo, None, None]:
@@ -188,7 +188,6 @@ class Store:
             page = self.list_page(
                 prefix,
                 metadata=metadata,
-                forked_from=forked_from,
                 status=status,
                 newest_first=newest_first,
                 cursor=cursor,
@@ -202,7 +201,6 @@ class Store:
         prefix: str = "",
         *,
         metadata: Mapping[str, Any] | None = None,
-        forked_from: str | None = None,
         status: str = "active",
         newest_first: bool = False,
         limit: int = 100,
@@ -215,7 +213,6 @@ class Store:
         Args:
             prefix: Only ids that begin with it.
             metadata: Only contexts whose metadata has these scalar values.
-            forked_from: Only the forks of the context with this id.
             status: `active`, `tombstoned` (deleted) or `any`.
             newest_first: Order by the last message, not by id.
             limit: Maximum number of contexts, up to 1,000.
@@ -226,7 +223,6 @@ class Store:
             self._shared.prefix,
             prefix=prefix,
             metadata=metadata,
-            forked_from=forked_from,
             status=status,
             newest_first=newest_first,
             limit=limit,
@@ -280,7 +276,7 @@ class Store:
     def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
     ) -> Receipt:
-        """Purge all contexts of a user, also deleted ones and all forks (`POST /erasures`).
+        """Purge all contexts of a user, also deleted ones (`POST /erasures`).
 
             receipt = store.erase(metadata={"user": "42"})
 
@@ -302,7 +298,6 @@ class Store:
     ) -> Generator[dict[str, Any], None, None]:
         """The contexts that `erase` would erase, each with all its `messages` (`GET /export`).
 
-        Forks with other values in `metadata` belong to other users, and are left out.
         As lines of JSON, `contextstore import` reads them. So their ids keep the store's prefix.
 
         Raises:
@@ -961,7 +956,8 @@ class Context:
         Args:
             seq: The last message of the fork, of any branch; by default that of the active one.
             id: The id of the fork; by default a generated one.
-            metadata: Replaces that of this context in the fork.
+            metadata: Replaces that of this context in the fork. Keep the field by which you
+                `erase` the user. The server adds `forked_from` and `forked_at_seq`.
 
         Raises:
             NotFound: The context has not begun.
@@ -1064,9 +1060,10 @@ class Context:
         """Undo every `clear`. Messages that `hide` has hidden stay so. Returns the new version."""
         return self.clear(through=0)
 
-    def erase_message(self, message: int | str) -> int:
+    def erase_message(self, message: int | str) -> Erased:
         """Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It
-        also leaves past windows, summaries, forks and the archive. Returns the new version.
+        also leaves past windows, summaries and the archive. Forks keep their copies, and the result
+        lists them.
 
         Raises:
             NotFound: There is no such context or message.

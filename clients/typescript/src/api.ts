@@ -389,7 +389,6 @@ export interface components {
              */
             last_message_at: string | null;
             preview: string | null;
-            forked_from: components["schemas"]["ForkedFrom"] | null;
             /** @description What applies where a call gives no setting. A budget or a tokenizer that follows the model is absent. */
             own_settings: Record<string, unknown>;
             model?: string;
@@ -462,14 +461,6 @@ export interface components {
             reasoning_tokens: number;
         };
         /**
-         * ForkedFrom
-         * @description The source of a fork, and the last message that the fork has from it.
-         */
-        ForkedFrom: {
-            id: string;
-            seq: number;
-        };
-        /**
          * CompactionResponse
          * @description The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
          *         `failures` counts those since the last success; until `retry_at` no run begins.
@@ -501,25 +492,29 @@ export interface components {
         };
         /**
          * ErasedResponse
-         * @description The erased message, and the version of the context.
+         * @description The erased message, and the version of the context. `forks` has the ids of the forks that
+         *         were made at this message or a later one; the erasure does not change them. `forks_complete` is
+         *         false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
+         *         scope `read`.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
             /** @description Version of the window. */
             version: number;
+            forks: string[];
+            forks_complete: boolean;
         };
         /**
          * ErasureResponse
-         * @description The receipt of one request. `contexts` includes the `forks` that do not match themselves.
-         *         Unless it is `complete`, send the request again with `next_cursor`.
+         * @description The receipt of one request. Unless it is `complete`, send the request again with
+         *         `next_cursor`.
          */
         ErasureResponse: {
             request_id: string;
             dry_run: boolean;
             complete: boolean;
             contexts: number;
-            forks: number;
             messages: number;
             ids: string[];
             next_cursor: string | null;
@@ -777,7 +772,6 @@ export type ContextResponse = components['schemas']['ContextResponse'];
 export type PolicyResponse = components['schemas']['PolicyResponse'];
 export type Recall = components['schemas']['Recall'];
 export type UsageSum = components['schemas']['UsageSum'];
-export type ForkedFrom = components['schemas']['ForkedFrom'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];

@@ -540,7 +540,8 @@ export class Context {
    *     const copy = await chat.fork({ seq: 4 });
    *
    * @param options - `seq` is the last message of the fork, by default the head. `id` is its id,
-   *   by default a generated one. `metadata` replaces that of this context in the fork.
+   *   by default a generated one. `metadata` replaces that of this context in the fork. Keep the
+   *   field by which you `erase` the user. The server adds `forked_from` and `forked_at_seq`.
    * @throws `NotFound` if the context has not begun, and `Conflict` if another one has this `id`.
    */
   async fork(
@@ -673,7 +674,8 @@ export class Context {
 
   /**
    * Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It also
-   * leaves past windows, summaries, forks and the archive.
+   * leaves past windows, summaries and the archive. Forks keep their copies: the result lists
+   * them in `forks`, and `forks_complete` is false if there may be more.
    *
    * @throws `NotFound` if there is no such context or message.
    */
@@ -681,7 +683,14 @@ export class Context {
     const response = await this.send("DELETE", messagePath(message));
     this.shared.windows.forget(this.id);
     this.shared.saved.forget(this.id);
-    return read(response);
+    const { prefix } = this.shared;
+    const erased: ErasedResponse = read(response);
+    const forks = erased.forks.filter((id) => id.startsWith(prefix));
+    return {
+      ...erased,
+      forks: forks.map((id) => id.slice(prefix.length)),
+      forks_complete: erased.forks_complete && forks.length === erased.forks.length,
+    };
   }
 
   /**

@@ -6,7 +6,7 @@ import { Unavailable } from "./errors.js";
 import { lost, read, responseError, retryAfterMs, RetryBudget } from "./exchange.js";
 import type { Shared } from "./shared.js";
 
-/** The contexts that match all that is given, and their forks. */
+/** The contexts that match all that is given. */
 export interface Selector {
   /** The beginning of their ids. */
   prefix?: string;
@@ -18,10 +18,9 @@ export interface Selector {
  * What an erasure has erased, or would erase. After a retry it can lack what the failed attempt
  * erased; the audit trail has all, under `request_ids`.
  */
-export type Receipt = Pick<
-  ErasureResponse,
-  "dry_run" | "contexts" | "forks" | "messages" | "ids"
-> & { request_ids: string[] };
+export type Receipt = Pick<ErasureResponse, "dry_run" | "contexts" | "messages" | "ids"> & {
+  request_ids: string[];
+};
 
 /** Each field selects events. */
 export interface AuditFilter {
@@ -40,14 +39,14 @@ export async function erase(
 ): Promise<Receipt> {
   const dry_run = !!options.dryRun;
   const selector = { ...checked(shared, options), dry_run };
-  const sum: Receipt = { dry_run, contexts: 0, forks: 0, messages: 0, ids: [], request_ids: [] };
+  const sum: Receipt = { dry_run, contexts: 0, messages: 0, ids: [], request_ids: [] };
   let part: ErasureResponse | undefined;
   do {
     const body: string = JSON.stringify({ ...selector, cursor: part?.next_cursor });
     part = read<ErasureResponse>(
       await shared.exchange.send({ method: "POST", path: "/v1/erasures", body }),
     );
-    for (const name of ["contexts", "forks", "messages"] as const) sum[name] += part[name];
+    for (const name of ["contexts", "messages"] as const) sum[name] += part[name];
     for (const id of part.ids) sum.ids.push(id.slice(shared.prefix.length));
     sum.request_ids.push(part.request_id);
   } while (!part.complete);

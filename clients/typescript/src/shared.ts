@@ -16,11 +16,10 @@ export class Shared {
     readonly ticket?: (contextId: string) => Promise<string>,
   ) {}
 
-  /** A context of a response, with its ids as the app knows it. */
+  /** A context of a response, with its id as the app knows it. */
   withoutPrefix(context: ContextResponse): ContextResponse {
     const { prefix } = this;
-    const own = (id: string) => (id.startsWith(prefix) ? id.slice(prefix.length) : id);
-    const { id, forked_from: source } = context;
-    return { ...context, id: own(id), forked_from: source && { ...source, id: own(source.id) } };
+    const { id } = context;
+    return { ...context, id: id.startsWith(prefix) ? id.slice(prefix.length) : id };
   }
 }

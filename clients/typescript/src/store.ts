@@ -55,8 +55,6 @@ export interface ListOptions {
   prefix?: string;
   /** Only contexts whose metadata has these values. */
   metadata?: Record<string, string | number | boolean | null>;
-  /** Only the forks of the context with this id. */
-  forkedFrom?: string;
   /** By default `active`. Deleted contexts are `tombstoned`. */
   status?: "active" | "tombstoned" | "any";
   /** Order by the last message, not by id. */
@@ -150,10 +148,9 @@ export class Store {
    */
   async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
     const { shared } = this;
-    const { forkedFrom, status, limit, cursor } = options;
+    const { status, limit, cursor } = options;
     const query = {
       ...selection(shared, options),
-      forked_from: forkedFrom && shared.prefix + forkedFrom,
       order: options.newestFirst ? "-last_message_at" : "id",
       status,
       limit,
@@ -205,7 +202,7 @@ export class Store {
   }
 
   /**
-   * Purge all contexts of a user, also deleted ones and all forks (`POST /erasures`).
+   * Purge all contexts of a user, also deleted ones (`POST /erasures`).
    *
    *     const receipt = await store.erase({ metadata: { user: "42" } });
    *
@@ -220,8 +217,7 @@ export class Store {
   /**
    * The contexts that `erase` would erase, each a line of JSON with all its `messages`
    * (`GET /export`). A route can return the response as it is. `contextstore import` reads it, so
-   * the ids keep the store's prefix. Reading the body throws if the export breaks off. Forks with
-   * other values in `metadata` belong to other users, and are left out.
+   * the ids keep the store's prefix. Reading the body throws if the export breaks off.
    *
    * @throws `TypeError` as `erase` does.
    */

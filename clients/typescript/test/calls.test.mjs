@@ -253,12 +253,11 @@ test("contexts are listed by prefix and metadata", async () => {
   assert.deepEqual([rest.contexts.map(({ id }) => id), rest.next_cursor], [[`${prefix}2`], null]);
 });
 
-test("forks are listed with their source", async () => {
+test("the erasure of a message lists the forks that keep it", async () => {
   const tenant = new client.Store({ prefix: `acme-${Date.now()}:` });
   await tenant.context("source").append(QUESTION);
   const { id } = await tenant.context("source").fork();
-  const [found] = await take(tenant.list({ forkedFrom: "source" }));
-  assert.deepEqual([found.id, found.forked_from], [id, { id: "source", seq: 1 }]);
+  assert.deepEqual((await tenant.context("source").eraseMessage(1)).forks, [id]);
 });
 
 test("any id is one context", async () => {

@@ -32,6 +32,7 @@ const request = { message: { id: "long", role: "user", parts: [{ type: "text", t
 assert.equal((await respond(store.context("page"), request, () => assert.fail())).status, 429);
 
 await chat.update({ metadata: { user: 42 }, retention: "30d" });
+await fork.update({ metadata: { user: 42 } });
 assert.ok((await chat.info()).expires_at);
 const user = { metadata: { user: 42 } };
 const lines = (await (await store.export(user)).text()).trim().split("\n");
@@ -42,7 +43,7 @@ assert.deepEqual(
 await assert.rejects(store.erase({}), TypeError);
 // @ts-expect-error: JSON would drop the value, and so select all of the prefix.
 await assert.rejects(store.erase({ prefix: "c", metadata: { user: undefined } }), TypeError);
-assert.equal((await store.erase({ ...user, dryRun: true })).forks, 1);
+assert.equal((await store.erase({ ...user, dryRun: true })).contexts, 2);
 assert.deepEqual((await store.erase(user)).ids, ["chat", fork.id]);
 const [event] = await take(store.audit({ contextId: "chat" }));
 assert.deepEqual([event?.action, event?.key_name], ["purgeContext", "ts"]);

@@ -34,8 +34,12 @@ export function Switcher({ seq }: { seq: number }) {
   );
 }
 
+const forkPoint = ({ forked_at_seq: seq }: ContextResponse["metadata"]) =>
+  typeof seq === "number" && `at message ${number(seq)}`;
+
 /** The source of a fork, and the forks of the conversation. */
-export function Forks({ context: { id, forked_from: source } }: { context: ContextResponse }) {
+export function Forks({ context: { id, metadata } }: { context: ContextResponse }) {
+  const source = typeof metadata.forked_from === "string" && metadata.forked_from;
   const [page, setPage] = useState<Awaited<ReturnType<typeof listForks>>>();
   useEffect(() => {
     listForks(id).then(setPage, () => {}); // The list reports errors of the same request.
@@ -46,8 +50,7 @@ export function Forks({ context: { id, forked_from: source } }: { context: Conte
     <div class="forks">
       {source && (
         <span>
-          A fork of <a href={addressOf({ id: source.id })}>{source.id}</a> at message{" "}
-          {number(source.seq)}
+          A fork of <a href={addressOf({ id: source })}>{source}</a> {forkPoint(metadata)}
         </span>
       )}
       {forks.length > 0 && (
@@ -60,7 +63,7 @@ export function Forks({ context: { id, forked_from: source } }: { context: Conte
             {forks.map((fork) => (
               <li key={fork.id}>
                 <a href={addressOf({ id: fork.id })}>{nameOf(fork)}</a>{" "}
-                <span class="quiet">at message {number(fork.forked_from!.seq)}</span>
+                <span class="quiet">{forkPoint(fork.metadata)}</span>
               </li>
             ))}
           </ul>

@@ -100,8 +100,8 @@ function Erasure({ path, onErased }: { path: string; onErased: () => void }) {
               Erase for good
             </button>
             <p>
-              Its text, files and metadata leave all windows, summaries, forks and the archive. This
-              cannot be undone.
+              Its text, files and metadata leave all windows, summaries and the archive. This cannot
+              be undone. Forks of this conversation keep their copies: erase it there too.
             </p>
           </>
         )}

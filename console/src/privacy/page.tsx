@@ -22,7 +22,6 @@ interface Receipt {
   complete: boolean;
   request_ids: string[];
   contexts: number;
-  forks: number;
   messages: number;
   ids: string[];
 }
@@ -55,8 +54,8 @@ export function PrivacyPage() {
       </a>
       <h1>Export or erase a user</h1>
       <p class="quiet">
-        Select conversations by a metadata field, by the beginning of their ids, or by both. Their
-        forks and deleted conversations are included.
+        Select conversations by a metadata field, by the beginning of their ids, or by both.
+        Deleted conversations are included.
       </p>
       <form class="fields" onSubmit={run(() => erase(selector, true, setReceipt))}>
         {field("Metadata field", name, setName)}
@@ -95,7 +94,7 @@ export function PrivacyPage() {
 }
 
 function Summary({ receipt }: { receipt: Receipt }) {
-  const { complete, contexts, dry_run, forks, ids, messages } = receipt;
+  const { complete, contexts, dry_run, ids, messages } = receipt;
   if (dry_run && complete && !contexts) return <p>No conversation matches.</p>;
   return (
     <>
@@ -105,7 +104,6 @@ function Summary({ receipt }: { receipt: Receipt }) {
           {count(messages, "message")}
           {complete ? "." : " so far."}
         </b>{" "}
-        {forks > 0 && `That includes ${count(forks, "fork")} of them with other ids or metadata. `}
         {dry_run && "Nothing is erased yet."}
       </p>
       <ul class="ids">
@@ -119,7 +117,7 @@ function Summary({ receipt }: { receipt: Receipt }) {
 }
 
 async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Receipt) => void) {
-  const counts = { contexts: 0, forks: 0, messages: 0 };
+  const counts = { contexts: 0, messages: 0 };
   let sum: Receipt = { selector, dry_run, complete: false, request_ids: [], ...counts, ids: [] };
   for (let cursor: string | undefined; !sum.complete;) {
     const body = { ...selector, dry_run, cursor };
@@ -133,7 +131,6 @@ async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Rec
       complete: part.complete,
       request_ids: [...sum.request_ids, part.request_id],
       contexts: sum.contexts + part.contexts,
-      forks: sum.forks + part.forks,
       messages: sum.messages + part.messages,
       ids: [...sum.ids, ...part.ids],
     };

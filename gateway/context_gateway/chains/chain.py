@@ -9,7 +9,7 @@ import msgspec
 from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
 from context_gateway.protocol.errors import Json
 from context_gateway.protocol.ids import INPUT, group_of
-from contextstore import NotFound, Window
+from contextstore import ContextInfo, NotFound, Window
 
 FORMAT = "openai-responses"
 RECORD_PART = "data-response"
@@ -71,6 +71,13 @@ class Chain:
     async def get(self, path: str = "", **query: Any) -> Json:
         found: Json = await self.tenant.store.request("GET", self.path + path, query=query)
         return found
+
+    async def forks(self) -> list[ContextInfo]:
+        """The chains that began at a response of this conversation."""
+        wanted = {"forked_from": self.tenant.prefix + self.id}
+        found = self.tenant.store.list(metadata=wanted, status="any")
+        # Clients can give a conversation these fields too, but only with strings.
+        return [each async for each in found if type(each.metadata.get("forked_at_seq")) is int]
 
     async def message(self, message_id: str, **query: Any) -> Json | None:
         """None if there is no such context or message."""

@@ -1,8 +1,10 @@
-"""Deletes a response for good."""
+"""Deletes responses and items for good."""
 
-from contextlib import aclosing
+from collections.abc import Sequence
+from contextlib import aclosing, suppress
 
 from context_gateway.chains.chain import Chain, Stored, stored_response
+from contextstore import NotFound
 
 
 async def delete_response(chain: Chain, stored: Stored) -> None:
@@ -18,8 +20,24 @@ async def delete_response(chain: Chain, stored: Stored) -> None:
         if not await _shares_input(chain, stored, first_output):
             found = await chain.items(record.parent_seq, record.input_seq, stored.seq, 10**6)
             seqs += [seq for seq, _ in found.items]
-    for seq in [*seqs, stored.seq]:
-        await chain.context.erase_message(seq)
+    await erase_with_copies(chain, [*seqs, stored.seq])
+
+
+async def erase_with_copies(chain: Chain, seqs: Sequence[int]) -> None:
+    """Erase messages of a chain, and their copies in its forks. The forks come first, so that a
+    request that has failed there can be repeated."""
+    await _erase_in_forks(chain, seqs)
+    erased = [await chain.context.erase_message(seq) for seq in seqs]
+    if any(each.forks or not each.forks_complete for each in erased):
+        await _erase_in_forks(chain, seqs)  # Another request may have made one since.
+
+
+async def _erase_in_forks(chain: Chain, seqs: Sequence[int]) -> None:
+    for fork in await chain.forks():
+        for seq in seqs:
+            if seq <= fork.metadata["forked_at_seq"]:
+                with suppress(NotFound):  # The fork is purged, or has another branch.
+                    await chain.tenant.store.context(fork.id).erase_message(seq)
 
 
 async def _has_other_response(chain: Chain, stored: Stored) -> bool:

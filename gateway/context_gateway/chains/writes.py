@@ -9,6 +9,7 @@ Windows are read without `segments`, in which each record of a response would be
 import asyncio
 import random
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import msgspec
@@ -44,6 +45,17 @@ async def configure(chain: Chain, members: Json, before: Json | None = None) -> 
     if before is not None and info["created_at"] != before["created_at"]:
         await chain.context.delete(purge=True)  # The PUT has created it again.
         raise NotFound("The chat is deleted.")
+
+
+async def update_forks(chain: Chain, old: Json, new: Json) -> None:
+    """Give the forks of a conversation its new metadata, so that an erasure of its user finds them.
+    A fork keeps the values that it does not have from the conversation."""
+    for fork in await chain.forks():
+        patch = {name: new[name] for name in new if fork.metadata.get(name) == old.get(name)}
+        if patch:
+            with suppress(NotFound, Deleted):
+                path = f"{Chain(chain.tenant, fork.id).path}/metadata"
+                await chain.tenant.store.request("PATCH", path, {"metadata": patch})
 
 
 async def change(chain: Chain, members: Json) -> None:

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
+from context_gateway.chains.deletions import erase_with_copies
 from context_gateway.chains.places import describe_conversation, find_conversation, resolved
 from context_gateway.protocol.errors import Json, invalid, not_found
 from context_gateway.protocol.ids import new_chain
@@ -47,6 +48,7 @@ async def retrieve(request: web.Request) -> web.Response:
 async def update(request: web.Request) -> web.Response:
     body = decode(await request.read(), Body)
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
+    await writes.update_forks(chain, info["metadata"], body.metadata or {})
     await writes.configure(chain, {"metadata": body.metadata or {}}, info)
     return _described(chain, await chain.get())
 
@@ -82,7 +84,7 @@ async def retrieve_item(request: web.Request) -> web.Response:
 async def delete_item(request: web.Request) -> web.Response:
     chain = await _find(request)
     seq, _ = await _find_item(request, chain)
-    await chain.context.erase_message(seq)
+    await erase_with_copies(chain, [seq])
     return _described(chain, await chain.get())
 
 

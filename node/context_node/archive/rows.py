@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 
 from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.commands import StoredMessage
 from context_node.contexts.shard.context import Context, CopiedMessage, IdRow, exported_record
 from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
@@ -84,7 +83,6 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     """Those that the archive may lack."""
     last_message_at_ms: int | None = None
     preview: str = ""
-    lineage: Lineage | None = None
 
 
 column_values = msgspec.json.Decoder(ColumnValues).decode
@@ -191,7 +189,6 @@ def context_row(
         erasures=tuple(each for each in meta.history.erasures if each.revision > held_revision),
         last_message_at_ms=meta.last_message_at_ms if meta.last_seq else None,
         preview=meta.history.preview.text,
-        lineage=meta.lineage,
     )
 
 
@@ -292,14 +289,12 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """For each context, a JSON array of the columns from `last_message_at` to `forked_at_seq`."""
+    """For each context, a JSON array of the columns `last_message_at` and `preview`."""
     return [
         msgspec.json.encode(
             (
                 one.last_message_at_ms and _EPOCH + timedelta(milliseconds=one.last_message_at_ms),
                 one.preview or None,
-                one.lineage and one.lineage.source_id,
-                one.lineage and one.lineage.seq,
             )
         ).decode()
         for one in contexts

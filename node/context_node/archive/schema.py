@@ -37,8 +37,6 @@ MIGRATIONS: Final = (
         node_preamble bytea,
         last_message_at timestamptz,
         preview text,
-        forked_from text,
-        forked_at_seq bigint,
         PRIMARY KEY (context_id, incarnation)
     );
     CREATE INDEX contexts_by_update ON {schema}.contexts (updated_at);
@@ -199,13 +197,12 @@ DIFFERING: Final = """
 _INSERT_CONTEXTS: Final = """
     INSERT INTO {schema}.contexts AS held (
         context_id, incarnation, archived_seq, revision, status, metadata, created_at, updated_at,
-        node_data, node_preamble, shard, last_message_at, preview, forked_from, forked_at_seq
+        node_data, node_preamble, shard, last_message_at, preview
     )
     SELECT
         context_id, incarnation, archived_seq, revision, status,
         CASE WHEN fits_jsonb THEN metadata::jsonb END, created_at, updated_at, node_data,
-        node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1, listed->>2,
-        (listed->>3)::bigint
+        node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1
     FROM unnest(
         $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::bool[],
         $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[], $LISTED::jsonb[]
@@ -224,8 +221,6 @@ _OR_UPDATE_CONTEXTS: Final = """
         updated_at = excluded.updated_at,
         last_message_at = excluded.last_message_at,
         preview = excluded.preview,
-        forked_from = excluded.forked_from,
-        forked_at_seq = excluded.forked_at_seq,
         archived_at = now(),
         node_data = excluded.node_data,
         node_preamble = coalesce(excluded.node_preamble, held.node_preamble)

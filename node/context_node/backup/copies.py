@@ -104,7 +104,6 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
-    new.lineage = meta.lineage and meta.lineage.up_to(last_seq)
     history = new.history
     history.prompt_seq = min(history.prompt_seq, head)
     history.recounted_seq = min(history.recounted_seq, last_seq)

@@ -240,11 +240,7 @@ def _meta_problem(meta: ContextMeta) -> str:
             meta.rows.patched_revision,
             meta.revision - meta.rows.patched_revision,
         ),
-        *(
-            abs(meta.history.tokens),
-            meta.history.preview.seq,
-            meta.lineage.seq if meta.lineage else 0,
-        ),
+        *(abs(meta.history.tokens), meta.history.preview.seq),
     ):
         return "a counter is out of range"
     reports = [meta.window.extras, *dict(meta.window.earlier_extras).values()]

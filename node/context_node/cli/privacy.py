@@ -33,14 +33,12 @@ class Receipt:
     dry_run: bool
     complete: bool = False
     contexts: int = 0
-    forks: int = 0
     messages: int = 0
     ids: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
-        forks = f" ({self.forks:,} as forks of others)" if self.forks else ""
-        return f"{self.contexts:,} contexts{forks} with {self.messages:,} messages"
+        return f"{self.contexts:,} contexts with {self.messages:,} messages"
 
 
 @click.command("erase")
@@ -60,7 +58,7 @@ def erase_command(
     as_json: bool,
     quiet: bool,
 ) -> None:
-    """Erase all contexts of a user for good, also deleted ones and all forks.
+    """Erase all contexts of a user for good, also deleted ones.
 
     A context must match all options. The command shows what it has found, and asks before it
     erases. After a failure, run it again. The key needs the scopes read and write.
@@ -126,7 +124,6 @@ async def _run(
         body = {**selector, "dry_run": receipt.dry_run, "cursor": cursor}
         part = await client.request("POST", "/v1/erasures", body)
         receipt.contexts += part["contexts"]
-        receipt.forks += part["forks"]
         receipt.messages += part["messages"]
         receipt.ids += part["ids"]
         receipt.request_ids.append(part["request_id"])
@@ -148,7 +145,9 @@ def _show_ids(receipt: Receipt, *, err: bool) -> None:
 @node_options
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def erase_message_command(context_id: str, seq: int, url: str, key: str | None, yes: bool) -> None:
-    """Erase message SEQ of a context for good, also in summaries, forks and the archive.
+    """Erase message SEQ of a context for good, also in summaries and the archive.
+
+    Forks keep their copies. The command lists them, so that you can erase the message there too.
 
     Examples:
 
@@ -168,8 +167,15 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
         for message in page["messages"]:
             click.echo(message_text(message, False), err=True)
         click.confirm(f"Erase message {seq} for good?", abort=True, err=True)
-    request("DELETE", f"{path}/{seq}")
+    erased = request("DELETE", f"{path}/{seq}")
     click.echo(f"Erased message {seq}.")
+    if erased["forks"]:
+        click.echo("\n  ".join(["These forks may still have a copy of it:", *erased["forks"]]))
+    if not erased["forks_complete"]:
+        click.echo(
+            "Not all forks could be listed. To find them, run:"
+            f" contextstore list --where forked_from={context_id}"
+        )
 
 
 @click.command("audit")

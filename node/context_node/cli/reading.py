@@ -85,10 +85,9 @@ def last_option(least: int, help: str) -> Callable[[Callable[..., Any]], Callabl
 @click.argument("prefix", default="")
 @with_client
 @where_option()
-@click.option("--forks-of", metavar="ID", help="Only the forks of this context.")
 @limit_option("contexts", default=20, most=PAGE)
 async def list_command(
-    client: AsyncStore, prefix: str, metadata: dict[str, str], forks_of: str | None, limit: int
+    client: AsyncStore, prefix: str, metadata: dict[str, str], limit: int
 ) -> None:
     """List contexts, by their last message. PREFIX is the beginning of their ids.
 
@@ -98,13 +97,11 @@ async def list_command(
         contextstore list
         contextstore list chat- --where user=42
     """
-    page = await client.list_page(
-        prefix, metadata=metadata, forked_from=forks_of, newest_first=True, limit=limit
-    )
+    page = await client.list_page(prefix, metadata=metadata, newest_first=True, limit=limit)
     for line in context_lines(page.contexts):
         click.echo(line)
     if not page.contexts:
-        is_filtered = prefix or metadata or forks_of
+        is_filtered = prefix or metadata
         click.echo("No context matches." if is_filtered else "No contexts yet.", err=True)
     if page.next_cursor:
         click.echo("There are more: use --limit, PREFIX or --where.", err=True)

@@ -416,8 +416,6 @@ class Scheduler:
         next_ms = next_run_ms(run, now_ms, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
-        elif replica.machine.is_hidden(context.id, context.meta):
-            due.at_ms = now_ms + AGAIN_MS
         elif pause := pause_ms(compactor, bool(run and run.error)):
             due.at_ms = now_ms + pause
         else:

@@ -23,7 +23,6 @@ from context_node.backoff import Backoff
 from context_node.compactors.calls import RunError
 from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.errors import ApiError
-from context_node.contexts.shard.branches import Lineage, ancestor_id
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.shard_state import Event
 from context_node.contexts.window.ranges import Range
@@ -50,9 +49,6 @@ BATCH_TEXTS: Final = 32
 
 BATCH_BYTES: Final = 1 << 20
 """No further message of a context joins a batch above this size."""
-
-COPIED_AT_ONCE: Final = 256
-"""Number of vectors that a fork takes from its source in one step."""
 
 PAGE_CONTEXTS: Final = 200
 """Number of contexts that are examined before other tasks run."""
@@ -302,12 +298,6 @@ class Indexer:
                 return None
             meta = context.meta
             erased = {each.seq for each in meta.history.erasures}
-            if meta.lineage is not None and progress.seq < meta.lineage.seq:
-                copy = partial(self._copied, progress, meta.lineage, meta.sealed_seq)
-                if step := await self.in_thread(copy):
-                    kept = (row for row in step.rows if row[0] not in erased)
-                    step.rows = [row for row in kept if not meta.omits(row[0])]
-                    return step
             last = min(meta.sealed_seq, progress.seq + count)
             bodies = await self._histories.read(
                 replica, context, [(progress.seq + 1, last)], bytes_max=BATCH_BYTES
@@ -317,18 +307,6 @@ class Indexer:
             return None
         left = [row for row in bodies if row[0] not in erased]
         return _Step(progress, bodies[-1][0], left) if bodies else None
-
-    def _copied(self, progress: Progress, lineage: Lineage, sealed_seq: int) -> _Step | None:
-        """The next vectors of a fork, if its source has them. Runs in the thread of the store."""
-        source = self._store.progress([lineage.source_id]).get(lineage.source_id)
-        # After an erasure, the source may lack a message that the fork still has.
-        if source is None or source.erasures:
-            return None
-        last = min(source.seq, lineage.seq, sealed_seq, progress.seq + COPIED_AT_ONCE)
-        is_source = ancestor_id(source.id, source.created_at_ms) == lineage.ancestors[-1]
-        if not is_source or last <= progress.seq:
-            return None
-        return _Step(progress, last, rows=self._store.rows(source.id, [(progress.seq + 1, last)]))
 
     async def _embed_bodies(self, steps: Sequence[_Step]) -> None:
         def read_texts() -> list[tuple[_Step, int, str]]:

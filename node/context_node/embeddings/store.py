@@ -142,12 +142,6 @@ class VectorStore:
         ).get
         return json.loads(seqs), joined or b""
 
-    def rows(self, context_id: str, ranges: Iterable[Range]) -> list[Row]:
-        """`read`, with each vector by itself."""
-        seqs, joined = self.read(context_id, ranges)
-        size = len(joined) // max(1, len(seqs))
-        return [(seq, joined[at * size : (at + 1) * size]) for at, seq in enumerate(seqs)]
-
     def add(self, batch: Iterable[tuple[Progress, Sequence[Row]]]) -> None:
         """Store vectors with the progress of their contexts, all or none."""
         with self._database as database:

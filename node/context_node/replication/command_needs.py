@@ -27,7 +27,6 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
-    HideCopies,
     KeyUse,
     NoteArchived,
     PatchMessageMetadata,
@@ -75,7 +74,6 @@ MakesRoom = (
     | WatchRetention
     | ForgetKeys
     | ResetClock
-    | HideCopies
     | ResetTimes
     | CountCuts
     | EndUpload
@@ -99,7 +97,6 @@ WithoutContext = (
     | WatchRetention
     | ForgetKeys
     | ResetClock
-    | HideCopies
     | BeginWithdrawal
     | EndWithdrawals
 )

@@ -394,7 +394,6 @@ class Node:
         if self.file_mover is not None:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
-        self.tasks.spawn(self.service.erasures.keep_finishing(), "erasures")
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         if self.cluster is None:

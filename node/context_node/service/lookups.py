@@ -14,7 +14,6 @@ from context_node.contexts.api.requests import MessageName
 from context_node.contexts.api.views import (
     CompactionView,
     ContextView,
-    ForkedFrom,
     PolicyView,
     UsageSum,
     shown_setting,
@@ -41,9 +40,8 @@ from context_node.replication.maintenance.context_cache import ITEM_BYTES
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 
-LOCAL_WAIT_S, LOCAL_LOOK_S = 2.0, 0.02
-"""Maximum time that a read waits for a version or for the end of an erasure, and the interval
-between its checks."""
+LOCAL_WAIT_S = 2.0
+"""Maximum time that a read waits for a version."""
 
 NOT_REFILLED = (
     "The window may lack older messages that its present settings would keep. They return with the"
@@ -55,14 +53,13 @@ TOKEN_BYTES = 5
 
 
 async def find_context(
-    shards: ShardDirectory, context_id: str, local: int | None = None, *, erases: bool = False
+    shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
     """The context with every acknowledged write (H5), and its replica on this node.
 
     `local` makes the read local instead of linearizable: it is the minimum version that this
     replica must have (0: any), regardless of other replicas. Raises `ContextNotFound`, and
-    `Unavailable` if the replica cannot catch up with that version. Unless the caller `erases`, it
-    waits as `until_visible` does.
+    `Unavailable` if the replica cannot catch up with that version.
     """
     replica = shards.replica_for(context_id)
     if local is None:
@@ -82,31 +79,9 @@ async def find_context(
                 f"This replica is at version {version}, not yet at {local}; retry shortly.",
                 version=version,
             )
-    if replica.machine.erasing and not erases:
-        context = await until_visible(replica, context_id)
     if context is None:
         raise not_found(context_id)
     return replica, context
-
-
-async def until_visible(replica: Replica, context_id: str) -> Context | None:
-    """The context, once it has lost the messages whose erasure has begun; None if it does not
-    exist. Raises `Unavailable` after `LOCAL_WAIT_S`."""
-    loop = asyncio.get_running_loop()
-    until = loop.time() + LOCAL_WAIT_S
-    while context := replica.context(context_id):
-        if not replica.machine.is_hidden(context_id, context.meta):
-            break
-        if loop.time() >= until or replica.failure is not None:
-            raise being_erased()
-        await asyncio.sleep(LOCAL_LOOK_S)
-    return context
-
-
-def being_erased() -> Unavailable:
-    """The error for a context that is hidden; see `ShardState.is_hidden`."""
-    text = "A message of this context is being erased; try again shortly."
-    return Unavailable(text, retry_after_s=1, why="erasing")
 
 
 async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Replica, Context]:
@@ -208,7 +183,7 @@ def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
     """The same from its `ContextMeta`, without the window."""
-    config, lineage, expires_at_ms = meta.config, meta.lineage, state.expires_at_ms(meta)
+    config, expires_at_ms = meta.config, state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
     )
@@ -233,8 +208,7 @@ def context_view(
         tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
         usage={each.model: UsageSum(*each.counts) for each in meta.history.usage},
         last_message_at=timestamp(meta.last_message_at_ms) if meta.last_seq else None,
-        preview=None if state.is_hidden(context_id, meta) else meta.history.preview.text or None,
-        forked_from=None if lineage is None else ForkedFrom(lineage.source_id, lineage.seq),
+        preview=meta.history.preview.text or None,
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,
         **about_model(config.model, config.token_budget, config.has_own_budget),

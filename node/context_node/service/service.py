@@ -175,9 +175,13 @@ class Service:
             random_bytes=random_bytes,
         )
         self.erasures = MessageErasures(
-            **common, withdrawals=self.withdrawals, files=self.files, loader=loader
+            **common,
+            withdrawals=self.withdrawals,
+            files=self.files,
+            lists=self.lists,
+            loader=loader,
         )
-        self.selections = Selections(**common, writes=self.writes, files=self.files)
+        self.selections = Selections(**common, writes=self.writes)
         self.audit = Audit(**common)
         self.clock_resets = ClockResets(**common)
         self.loads = Loads(**common)

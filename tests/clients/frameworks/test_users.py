@@ -11,6 +11,7 @@ from google.adk.events.event import Event
 from google.genai import types
 from langchain.agents import create_agent
 from langchain_core.messages import HumanMessage
+from langgraph.graph import MessagesState, StateGraph
 from llama_index.core.base.llms.types import ChatMessage
 from pydantic_ai import Agent
 from pydantic_ai.models.test import TestModel
@@ -132,11 +133,28 @@ def test_checkpoints_are_erased_with_the_context_of_their_thread(
     for text in ("hunter2", "Again"):
         known = str(ask_graph(f"{chat_id}:1", text, saver, window))
         assert ("hunter2" in known) == (text == "hunter2")
-        assert [each.id for each in store.list(metadata={"user": chat_id})] == [f"{chat_id}:1"]
 
         store.erase(chat_id) if by_prefix else store.erase(metadata={"user": chat_id})
 
         assert {each.id for each in store.list()} == others
+
+
+def test_the_checkpoints_of_a_failed_run_are_erased_with_their_thread(
+    store: Store, chat_id: str
+) -> None:
+    def fail(_state: MessagesState) -> None:
+        store.context(chat_id).update(metadata={"user": chat_id})
+        raise ConnectionError
+
+    builder = StateGraph(MessagesState).add_node("fail", fail).set_entry_point("fail")
+    graph, others = builder.compile(ContextStoreSaver(store)), {each.id for each in store.list()}
+    thread: Any = {"configurable": {"thread_id": chat_id}}
+    with pytest.raises(ConnectionError):
+        graph.invoke({"messages": [("user", "hunter2")]}, thread, durability="sync")
+
+    store.erase(metadata={"user": chat_id})
+
+    assert {each.id for each in store.list()} == others
 
 
 def test_a_deleted_thread_leaves_no_context(store: Store, chat_id: str) -> None:

@@ -14,15 +14,4 @@ MUTANTS = (
             ),
         ),
     ),
-    Mutant(
-        "nobody finishes an erasure whose caller has died",
-        "H8",
-        (
-            (
-                "context_node.service.privacy.message_erasures",
-                "await self._finish(shard, original, actor)",
-                "pass",
-            ),
-        ),
-    ),
 )

@@ -34,7 +34,7 @@ def context(
 ) -> ContextRow:
     """A row of a context."""
     text = json.dumps(metadata or {})
-    terms = json.dumps(sorted(index_terms(context_id, text.encode(), None)))
+    terms = json.dumps(sorted(index_terms(context_id, text.encode())))
     return ContextRow(ordinal, context_id, status, 1, at, text, b"record", 0, 1024, 0, 0, at, terms)
 
 

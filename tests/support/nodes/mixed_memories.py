@@ -66,12 +66,23 @@ class UserChats(Chats):
             for source, seqs in {**quoted, context_id: about["seqs"]}.items():
                 assert source in self.ids and tenant_of(source) == tenant_of(context_id), "S6"
                 metadata = (await self.api.get(f"/v1/contexts/{source}")).json["metadata"]
-                assert metadata == own == {"user": own["user"]}, f"{context_id} quotes {source}"
+                assert metadata["user"] == own["user"], f"{context_id} quotes {source}"
+                assert "memory" not in metadata | own, f"{context_id} quotes {source}"
                 page = await self.api.get(f"/v1/contexts/{source}/messages?branch=all&limit=1000")
                 for message in [page.json["messages"][seq - 1] for seq in seqs]:
                     assert message["parts"] and not message.get("hidden"), f"H8: {source}"
                     allowed.update(MARKER.findall(str(message)))
             assert set(MARKER.findall(str(item))) <= allowed, "H8"
+
+    async def _erase(self, seq: int, markers: list[str]) -> None:
+        """Also in all copies. Otherwise a chat could quote the message from a distant fork."""
+        own = self._id
+        for context_id in self.ids:
+            self._id = context_id
+            history = await self._history("all")
+            if self._id == own or set(markers) & set(MARKER.findall(str(history[seq - 1 : seq]))):
+                await super()._erase(seq, markers)
+        self._id = own
 
     async def _open_chat(self, prefix: str, user: str, policy: Any) -> None:
         self._id = f"{prefix}chat-{next(self._numbers)}"

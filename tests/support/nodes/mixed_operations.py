@@ -10,6 +10,7 @@ To add a feature, add a method and its weight to `OPERATIONS`.
 import asyncio
 import base64
 import re
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from random import Random
 from typing import Any
@@ -70,8 +71,8 @@ class Chats:
     def __init__(self, api: Api, store: AsyncStore, settle: Callable[[], Awaitable[None]]) -> None:
         self.api, self.store, self.settle = api, store, settle
         self.ids = ["chat"]
-        self.erased: set[str] = set()
-        """Markers."""
+        self.erased: defaultdict[str, set[str]] = defaultdict(set)
+        """Markers, by context."""
         self.hidden: dict[str, set[int]] = {"chat": set()}
         self.cleared = {"chat": 0}
         self._open: dict[tuple[str, str], int] = {}
@@ -255,6 +256,7 @@ class Chats:
         body = {"seq": await self._any_seq()} if self._random.random() < 0.7 else {}
         if made := await self._ask("POST", "/fork", body):
             self.ids.append(made["id"])
+            self.erased[made["id"]] = set(self.erased[self._id])
             self.hidden[made["id"]] = {
                 seq for seq in self.hidden[self._id] if seq <= made["last_seq"]
             }
@@ -264,9 +266,8 @@ class Chats:
 
     async def erase(self, seq: int = 0) -> None:
         message = (await self._history("all"))[(seq or await self._any_seq()) - 1]
-        await self._ask("DELETE", f"/messages/{message['seq']}")
         # A provider's summary has the markers of earlier messages before its own.
-        self.erased.update(MARKER.findall(str(message))[-1:])
+        await self._erase(message["seq"], MARKER.findall(str(message))[-1:])
         for each in self.ids:
             await self.check(each)
             await self.check_erased(each)
@@ -305,7 +306,7 @@ class Chats:
         )
         whole = await self.api.get(f"{path}/context?{query}")
         assert patched.messages == whole.json["messages"], "W8"
-        assert not self.erased & set(MARKER.findall(str(window))), "H8"
+        assert not self.erased[context_id] & set(MARKER.findall(str(window))), "H8"
         self._check_hidden(context_id, active, window)
         self._check_thinking((await self.api.get(path + FOR_CLAUDE)).json)
 
@@ -340,11 +341,13 @@ class Chats:
         version = (await self.api.get(path)).json["version"]
         reads = ["", "/messages?branch=all&limit=1000", "/tail", "/export?branch=all"]
         reads += [f"/context?at_version={at}&explain=true" for at in range(version + 1)]
-        reads += [f"/search?q={marker}+Oslo+ऑर्डर&branch=all" for marker in sorted(self.erased)]
+        reads += [
+            f"/search?q={marker}+Oslo+ऑर्डर&branch=all" for marker in sorted(self.erased[context_id])
+        ]
         for read in [*(path + each for each in reads), "/v1/contexts"]:
             response = await self.api.get(str(URL(read)))
             assert response.status == 200 or response.error in REFUSALS, (read, response.body)
-            served = self.erased & set(MARKER.findall(response.body.decode()))
+            served = self.erased[context_id] & set(MARKER.findall(response.body.decode()))
             assert not served, f"H8: {read} has {served}"
 
     async def check_copy(self, fork_id: str, version: int, seq: int) -> None:
@@ -374,6 +377,10 @@ class Chats:
         assert not foreign, f"H8: the fork has {foreign}, which no erasure in its source reaches"
 
     # --- helpers ------------------------------------------------------------------------------
+
+    async def _erase(self, seq: int, markers: list[str]) -> None:
+        await self._ask("DELETE", f"/messages/{seq}")
+        self.erased[self._id].update(markers)
 
     async def _ask(self, method: str, path: str, body: Any = None) -> Any:
         """The JSON of the response; None if the request was refused for a good reason."""

@@ -120,13 +120,12 @@ async def visible(service: Service) -> dict[str, Any]:
         reads = [ReadWindow(format=name) for name in FORMATS]
         reads += [ReadWindow(at_version=at, explain=True) for at in range(view.version + 1)]
         seen[f"view of {context_id}"] = comparable(view)
-        for name, asked in {
+        for name, metadata in {
             "forks": {"forked_from": context_id},
-            "descendants": {"descends_from": context_id},
-            "peers": {"metadata": {key: str(value) for key, value in view.metadata.items()}},
+            "peers": {key: str(value) for key, value in view.metadata.items()},
         }.items():
             seen[f"{name} of {context_id}"] = await list_ids(
-                service, status="any", order="-last_message_at", **asked
+                service, status="any", order="-last_message_at", metadata=metadata
             )
         seen[f"history of {context_id}"] = messages
         seen[f"ids of {context_id}"] = [

@@ -23,6 +23,7 @@ from contextstore.core.messages import JsonObject, encode, extract_messages, wit
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
+    Erased,
     File,
     KeyInfo,
     Page,
@@ -436,11 +437,16 @@ class ContextCalls:
         )
         return int(response.json()["version"])
 
-    def erase_message(self, message: int | str) -> Steps[int]:
+    def erase_message(self, message: int | str) -> Steps[Erased]:
         response = yield from self._send("DELETE", _message_path(message))
         self._windows.forget(self._id)
         self._saved.forget(self._id)
-        return int(response.json()["version"])
+        body = response.json()
+        forks = [
+            id.removeprefix(self._prefix) for id in body["forks"] if id.startswith(self._prefix)
+        ]
+        is_complete = body["forks_complete"] and len(forks) == len(body["forks"])
+        return Erased(body["seq"], body["version"], forks, is_complete)
 
     def delete(self, purge: bool) -> Steps[None]:
         """Delete the context. One that does not exist is deleted already."""

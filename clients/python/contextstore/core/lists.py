@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from contextstore.core.exchange import Exchange, Request, Steps
-from contextstore.core.responses import ContextInfo, ContextList, ForkedFrom, parse_response
+from contextstore.core.responses import ContextInfo, ContextList, parse_response
 
 
 def list_page(
@@ -15,7 +15,6 @@ def list_page(
     *,
     prefix: str,
     metadata: Mapping[str, Any] | None,
-    forked_from: str | None,
     status: str,
     newest_first: bool,
     limit: int,
@@ -24,7 +23,6 @@ def list_page(
     """A page of contexts. The arguments are those of `Store.list_page`."""
     query = {
         "prefix": store_prefix + prefix or None,
-        "forked_from": None if forked_from is None else store_prefix + forked_from,
         "status": status,
         "order": "-last_message_at" if newest_first else "id",
         "limit": limit,
@@ -39,13 +37,5 @@ def list_page(
 
 
 def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
-    """A context of a response, with the ids as the app knows them."""
-    source = body.get("forked_from")
-    return parse_response(
-        ContextInfo,
-        {
-            **body,
-            "id": body["id"].removeprefix(prefix),
-            "forked_from": source and ForkedFrom(source["id"].removeprefix(prefix), source["seq"]),
-        },
-    )
+    """A context of a response, with its id as the app knows it."""
+    return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})

@@ -17,8 +17,6 @@ class Receipt:
 
     dry_run: bool
     contexts: int
-    forks: int
-    """Those of the contexts that are selected only as forks of others."""
     messages: int
     ids: list[str]
     request_ids: list[str]
@@ -71,11 +69,9 @@ def erasure(
     while not parts or not parts[-1]["complete"]:
         sent = json.dumps({**body, "cursor": parts[-1]["next_cursor"] if parts else None}).encode()
         parts.append((yield from exchange.send(Request("POST", "/v1/erasures", sent))).json())
-    contexts, forks, messages = (
-        sum(part[name] for part in parts) for name in ("contexts", "forks", "messages")
-    )
+    contexts, messages = (sum(part[name] for part in parts) for name in ("contexts", "messages"))
     ids = sorted(one.removeprefix(store_prefix) for part in parts for one in part["ids"])
-    return Receipt(dry_run, contexts, forks, messages, ids, [part["request_id"] for part in parts])
+    return Receipt(dry_run, contexts, messages, ids, [part["request_id"] for part in parts])
 
 
 def audit_page(

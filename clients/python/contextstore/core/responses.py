@@ -30,13 +30,15 @@ class Appended:
 
 
 @dataclass(frozen=True)
-class ForkedFrom:
-    """Where a fork comes from."""
+class Erased:
+    """The erasure of a message."""
 
-    id: str
-    """Its source, which may be purged by now."""
     seq: int
-    """The last message that it has from the source."""
+    version: int
+    forks: list[str]
+    """The ids of the context's forks that may still have a copy of the message."""
+    forks_complete: bool
+    """False if there may be more forks: list the contexts by the metadata field `forked_from`."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +84,6 @@ class ContextInfo:
     """None without messages. A rename or a compaction does not change it."""
     preview: str | None = None
     """The start of the first user message with text, for a chat without a title."""
-    forked_from: ForkedFrom | None = None
     retention: str | None = None
     """Its own, not that of its policy or the cluster."""
     expires_at: str | None = None

@@ -110,7 +110,6 @@ class ContextStoreWindow(AgentMiddleware):
 
     def delete_thread(self, thread_id: str) -> None:
         """Erase the context of a thread for good, and the checkpoints of a `ContextStoreSaver`."""
-        # They go first: without the thread's context, an erasure of its user would miss them.
         ContextStoreSaver(self._store).delete_thread(thread_id)
         self._store.context(str(thread_id)).delete(purge=True)
 

@@ -9,6 +9,7 @@ writes when it meets that id.
 """
 
 import asyncio
+import re
 import threading
 import uuid
 import zlib
@@ -37,13 +38,16 @@ from langgraph.checkpoint.base import (
     writes_sort_key,
 )
 
-from contextstore.core.errors import Conflict, InvalidRequest, NotFound
+from contextstore.core.errors import Conflict, Deleted, InvalidRequest, NotFound
 from contextstore.frameworks import large_values
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
-PREFIX = "langgraph:"
+MARK = {"langgraph": "checkpoints", "memory": False}
+"""Metadata of each context with checkpoints. Other chats recall nothing from it."""
+THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
+"""The part of a thread's id that can begin the id of a context."""
 FIRST_PAGE = 10
 """Number of records that a search reads first. A record may have a megabyte."""
 PAGE_MAX = 500
@@ -53,6 +57,8 @@ THREADS_MAX = 10_000
 RECORD = "data-langgraph"
 VALUE = "data-langgraph-value"
 """The types of the parts with a record and with a large value."""
+_OF_FORKS = {"forked_from", "forked_at_seq"}
+"""Fields that are not copied: the checkpoints of a fork are no forks themselves."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
@@ -69,8 +75,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
     These messages never reach a model. All checkpoints stay until `delete_thread`. The latest one
     is the one that was saved last. `DeltaChannel` is supported, `TranscriptChannel` is not.
 
-    The contexts are empty forks of the context with the thread's id. So an erasure that finds that
-    context also removes the checkpoints, whatever their own metadata is.
+    An erasure that finds the context with the thread's id also removes the checkpoints: their ids
+    begin with the thread's id, and each checkpoint copies that context's metadata to them.
 
     Args:
         store: The client.
@@ -95,8 +101,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         self._policy = policy
         self._metadata = metadata
         self._retention = retention
-        self._stored: dict[str, _StoredValues] = {}
-        """By thread."""
+        self._threads: dict[str, _Thread] = {}
 
     def put(
         self,
@@ -118,6 +123,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 "metadata": self._packed(get_checkpoint_metadata(config, metadata), values),
             },
         )
+        self._known(thread_id).own_fields = {*self._own_metadata(config, namespace)}
+        self._copy_metadata(thread_id)
         return _config(thread_id, namespace, checkpoint["id"])
 
     def put_writes(
@@ -136,11 +143,13 @@ class ContextStoreSaver(BaseCheckpointSaver):
         # The configuration may be the one that `put` has returned, without the app's fields.
         context = self._context(*_location(config))
         self._add(config, context, values, {"id": get_checkpoint_id(config), **task})
+        if any(channel in WRITES_IDX_MAP for channel, _ in writes):  # No checkpoint may follow.
+            self._copy_metadata(_location(config)[0])
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         location = _location(config)
         if not location[1]:  # A run begins. The thread may have been erased since the last one.
-            self._stored.pop(str(location[0]), None)
+            self._threads.pop(str(location[0]), None)
         saved = next(self._lineage(*location, get_checkpoint_id(config), FIRST_PAGE), None)
         return None if saved is None else self._tuple(*location, saved, self._reader(location[0]))
 
@@ -192,7 +201,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
             self._store.context(info.id).delete(purge=True)
         with suppress(InvalidRequest, NotFound):
             thread = self._store.context(str(thread_id))
-            if not thread.info().last_seq:  # It was only the source of the forks.
+            if not thread.info().last_seq:  # It has only metadata.
                 thread.delete(purge=True)
 
     async def aput(
@@ -248,20 +257,20 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _add_values(self, thread_id: str, values: Mapping[str, bytes]) -> None:
         """Append the large values that the thread lacks. Its root namespace has those of all."""
-        root, stored = self._context(thread_id, ""), self._stored_values(thread_id)
+        root, known = self._context(thread_id, ""), self._known(thread_id)
         for id, value in values.items():
-            with stored.lock:  # LangGraph saves a checkpoint and its writes at the same time.
-                if not stored.ids:
+            with known.lock:  # LangGraph saves a checkpoint and its writes at the same time.
+                if not known.value_ids:
                     root.info()  # Raises NotFound before an upload would.
-                if id not in stored.ids:
+                if id not in known.value_ids:
                     part = {"type": VALUE, "data": large_values.to_json(value)}
                     self._append(root, {"id": id, "role": "assistant", "parts": [part]})
-                    stored.ids.add(id)
+                    known.value_ids.add(id)
 
-    def _stored_values(self, thread_id: str) -> "_StoredValues":
-        if len(self._stored) > THREADS_MAX:
-            self._stored.clear()
-        return self._stored.setdefault(str(thread_id), _StoredValues())
+    def _known(self, thread_id: str) -> "_Thread":
+        if len(self._threads) > THREADS_MAX:
+            self._threads.clear()
+        return self._threads.setdefault(str(thread_id), _Thread())
 
     def _append_record(self, context: Context, record: Record) -> None:
         # Without the nonce, a record that equals the first one would be taken for its retry.
@@ -280,29 +289,58 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _create(self, config: RunnableConfig, namespace: str) -> None:
         """Create the context of a namespace, unless it exists."""
-        thread_id, metadata = _location(config)[0], self._own_metadata(config, namespace)
-        context, thread = self._context(thread_id, namespace), self._store.context(str(thread_id))
-        stored = self._stored_values(thread_id)
-        with stored.lock:
-            try:
-                try:
-                    thread.fork(0, id=context.id, metadata=metadata)
-                except NotFound:
-                    given = metadata_for(self._metadata, config)
-                    thread.update(metadata=given or None, retention=self._retention)
-                    thread.fork(0, id=context.id, metadata=metadata)
-            except Conflict:
+        thread_id = _location(config)[0]
+        context, known = self._context(thread_id, namespace), self._known(thread_id)
+        with known.lock:
+            with suppress(NotFound):
+                context.info()
                 return
-            except InvalidRequest:  # No context can have the id of this thread.
-                context.update(metadata=metadata)
+            self._create_thread(config)
+            context.update(metadata=self._own_metadata(config, namespace))
+            known.copied = {}
             if not namespace:
-                stored.ids.clear()
+                known.value_ids.clear()
+
+    def _create_thread(self, config: RunnableConfig) -> None:
+        """Create the context for the thread's messages, unless it exists. So an erasure finds it
+        also if only the checkpointer has the user's metadata."""
+        thread = self._store.context(str(_location(config)[0]))
+        with suppress(InvalidRequest):  # No context can have the id of this thread.
+            try:
+                thread.info()
+            except NotFound:
+                given = metadata_for(self._metadata, config)
+                thread.update(metadata=given or None, retention=self._retention)
+
+    def _copy_metadata(self, thread_id: str) -> None:
+        """Give the thread's checkpoints the fields by which an erasure can find its context. The
+        app or the middleware may set them after the first checkpoint."""
+        known = self._known(thread_id)
+        if known.own_fields is None:
+            return
+        try:
+            metadata = self._store.context(str(thread_id)).info().metadata
+        except (InvalidRequest, NotFound):  # No context has the id of this thread.
+            return
+        fields = {
+            name: value
+            for name, value in metadata.items()
+            if isinstance(value, str | int | float) and name not in known.own_fields | _OF_FORKS
+        }
+        with known.lock:
+            if fields != known.copied:
+                for info in [*self._store.list(_prefix(thread_id))]:
+                    if not _has_fields(info.metadata, fields):
+                        with suppress(Deleted, NotFound):
+                            self._store._run(self._store.context(info.id)._calls._merge(fields))
+                known.copied = fields
 
     def _locations(self, config: RunnableConfig | None) -> Sequence[tuple[str, str]]:
         """The threads and namespaces that a configuration of `list` selects."""
         if config is not None and config["configurable"].get("checkpoint_ns") is not None:
             return [_location(config)]
-        found = self._store.list(PREFIX if config is None else _prefix(_location(config)[0]))
+        prefix = "" if config is None else _prefix(_location(config)[0])
+        found = self._store.list(prefix, metadata={"langgraph": MARK["langgraph"]})
         return [(info.metadata["thread_id"], info.metadata["checkpoint_ns"]) for info in found]
 
     def _lineage(
@@ -362,7 +400,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _own_metadata(self, config: RunnableConfig, namespace: str) -> dict[str, Any]:
         location = {"thread_id": str(_location(config)[0]), "checkpoint_ns": namespace}
-        return metadata_for(self._metadata, config) | location
+        return metadata_for(self._metadata, config) | MARK | location
 
     def _packed(self, value: Any, values: dict[str, bytes]) -> Packed:
         """Adds the large values that it cuts out to `values`, by their ids."""
@@ -377,12 +415,12 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _reader(self, thread_id: str) -> Unpack:
         """A function that undoes `_packed`, and reads each large value once."""
-        root, stored = self._context(thread_id, ""), self._stored_values(thread_id)
+        root, known = self._context(thread_id, ""), self._known(thread_id)
 
         @cache
         def read(id: str) -> bytes:
             message = self._store._run(root._calls.message(id))
-            stored.ids.add(id)
+            known.value_ids.add(id)
             return large_values.from_json(message["parts"][0]["data"])
 
         def unpack(packed: Packed) -> Any:
@@ -395,10 +433,15 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
 
 @dataclass(slots=True)
-class _StoredValues:
-    """The large values that a thread is known to have."""
+class _Thread:
+    """What the checkpointer knows of a thread."""
 
-    ids: set[str] = field(default_factory=set)
+    value_ids: set[str] = field(default_factory=set)
+    """The large values that it has."""
+    own_fields: set[str] | None = None
+    """The fields of the checkpointer's own metadata; None before a run's first checkpoint."""
+    copied: dict[str, Any] = field(default_factory=dict)
+    """The fields of the thread's context that all its checkpoints have."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 
@@ -440,7 +483,8 @@ def _newest_first(context: Context, limit: int) -> Iterator[dict[str, Any]]:
 
 def _prefix(thread_id: str) -> str:
     """The beginning of the ids of a thread's contexts. Some apps name threads by UUID objects."""
-    return f"{PREFIX}{_digest(str(thread_id))}:"
+    start = THREAD_ID_START.findall(str(thread_id))[0]
+    return f"{start}~langgraph:{_digest(str(thread_id))}:"
 
 
 def _digest(text: str) -> str:

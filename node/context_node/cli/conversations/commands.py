@@ -185,7 +185,7 @@ async def export_command(
     Each line has the id, configuration, metadata, named policy and all messages of one context, in
     the format of `import`. Each line is a consistent snapshot of its context.
 
-    --prefix and --where select all of one user, as `erase` does: also deleted contexts and forks.
+    --prefix and --where select all of one user, as `erase` does: also deleted contexts.
     Without them, the export has all active contexts.
 
     An import keeps the messages with their times and branches. But an export is no backup: pins,

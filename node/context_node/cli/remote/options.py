@@ -94,9 +94,9 @@ def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--prefix",
         metavar="TEXT",
         callback=_prefix,
-        help="Contexts whose id starts with this, and their forks.",
+        help="Contexts whose id starts with this.",
     )
-    where = where_option("Contexts with this metadata field, and their forks.")
+    where = where_option("Contexts with this metadata field.")
     return prefix(where(command))
 
 

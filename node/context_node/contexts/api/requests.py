@@ -237,9 +237,15 @@ class Compact(msgspec.Struct, frozen=True):
     """If given, a later context with the same id refuses the replacement."""
 
 
+FORKED_FROM, FORKED_AT_SEQ = "forked_from", "forked_at_seq"
+"""Fields of a fork's metadata: the id of its source, and the last message that it has from there.
+Clients can change them like any other field, so they prove nothing."""
+
+
 class Fork(msgspec.Struct, frozen=True):
     """Create a context with the branch of another one that ends at message `seq`; None is the
-    newest that is complete. `metadata` replaces that of the source."""
+    newest that is complete. `metadata` replaces that of the source. The fork also gets the fields
+    `FORKED_FROM` and `FORKED_AT_SEQ`."""
 
     seq: int | None = None
     metadata: Mapping[str, Any] | None = None
@@ -272,11 +278,6 @@ class ListContexts(msgspec.Struct, frozen=True):
     order: ListOrder = "id"
     limit: int = 100
     cursor: str | None = None
-    forked_from: str | None = None
-    """Only the forks of the context with this id."""
-    descends_from: str | None = None
-    """Only the forks of this context, their forks, and so on, also if some in between are
-    purged."""
 
 
 class PutPolicy(msgspec.Struct, frozen=True):

@@ -67,13 +67,6 @@ class CompactionView(msgspec.Struct, frozen=True):
     retry_at: Timestamp | UnsetType = UNSET
 
 
-class ForkedFrom(msgspec.Struct, frozen=True):
-    """The source of a fork, and the last message that the fork has from it."""
-
-    id: str
-    seq: Count
-
-
 class ContextView(msgspec.Struct, frozen=True):
     """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
     `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
@@ -105,7 +98,6 @@ class ContextView(msgspec.Struct, frozen=True):
     """By model, the sum of the `usage` of its messages on all branches."""
     last_message_at: Timestamp | None
     preview: str | None
-    forked_from: ForkedFrom | None
     own_settings: JsonObject
     """What applies where a call gives no setting. A budget or a tokenizer that follows the model is
     absent."""

@@ -48,7 +48,7 @@ def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
             seq=seq,
             last_seq=meta.last_seq,
         )
-    if meta.omits(seq):
+    if meta.tree.omits(seq):
         raise MessageNotFound(
             f"Message {seq} was on another branch when this fork was made, so the fork lacks it.",
             seq=seq,

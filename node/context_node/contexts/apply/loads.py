@@ -189,7 +189,7 @@ def _finish_restored(
         _rebuild(state, context, command.rules, rows)
     erasure = EraseMessage(context.id, command.at_ms, command.rules, meta.incarnation, 0)
     for seq in command.completion.erasures:
-        if 1 <= seq <= meta.last_seq and not meta.omits(seq):
+        if 1 <= seq <= meta.last_seq and not meta.tree.omits(seq):
             erasure = replace(erasure, seq=seq, actor=command.actor)
             event = erase(state, erasure, Found(rows=rows))[1] or event
     return event

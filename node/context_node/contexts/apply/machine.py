@@ -43,7 +43,7 @@ from context_node.contexts.apply.withdrawals import (
     shared_state,
     withdraw_quotes,
 )
-from context_node.contexts.shard.audit import EVENT_BYTES, Actor, NoteCall, RestoreEvents
+from context_node.contexts.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.contexts.shard.changes import NOTHING_FOUND, Found
 from context_node.contexts.shard.clock_resets import reset_times
 from context_node.contexts.shard.cluster_state import (
@@ -69,7 +69,6 @@ from context_node.contexts.shard.commands import (
     FailRun,
     FinishLoad,
     GrowMessage,
-    HideCopies,
     KeyedWrite,
     NewHead,
     NoteArchived,
@@ -177,10 +176,6 @@ class Machine(ShardState):
                 return self._purge(command)
             case EraseMessage():
                 return erase(self, command, found)
-            case HideCopies(actor=None):
-                self.erasing.pop(command.original, None)
-            case HideCopies(actor=Actor() as actor):
-                self.erasing.setdefault(command.original, actor)
             case ShareContext():
                 share(self, command)
             case BeginWithdrawal():

@@ -63,7 +63,7 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
     meta = context.meta
     meta.rows.patched_bytes = meta.rows.patched_revision = 0
     for seq, _, members in rows:
-        if seq <= meta.last_seq and not meta.omits(seq) and members != NO_MEMBERS:
+        if seq <= meta.last_seq and not meta.tree.omits(seq) and members != NO_MEMBERS:
             meta.rows.patched_bytes += row_bytes(members)
             _store(state, context, seq, members)
 

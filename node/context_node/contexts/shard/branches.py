@@ -7,22 +7,17 @@
 
 A message follows its parent, which is the message before it unless the tree names another one. 0 is
 the parent of a first message. Invariant: a parent has a lower seq, so seqs ascend along a branch.
-
-A fork is a copy of one branch. Its `Lineage` says where it comes from, and outlives the purge of
-its sources and both kinds of restore.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from hashlib import blake2b
 from operator import itemgetter
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.contexts.window.ranges import Range, without
+from context_node.contexts.window.ranges import Range
 
 BRANCHES_MAX = 10_000
 """Maximum number of a context's messages that do not follow the message before them. Each takes
@@ -103,6 +98,13 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     """(seq, version) of the heads that switches have left, with their last version as the head."""
     pins: tuple[int, ...] = ()
     """The pinned messages that are hidden or on another branch. The window has the others."""
+    omitted: tuple[Range, ...] = ()
+    """In a fork, the messages that were on other branches of its source. It has tombstones in their
+    place, so that all other messages keep their seqs."""
+
+    def omits(self, seq: int) -> bool:
+        """Whether a fork has left this message out."""
+        return bool(self.omitted) and seq in Branch(list(self.omitted))
 
     def parent(self, seq: int) -> int:
         """The message that message `seq` follows."""
@@ -127,9 +129,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         named = [child for child, parent in self.parents if parent == seq]
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
-    def siblings(
-        self, seqs: Iterable[int], omits: Callable[[int], bool] = lambda _seq: False
-    ) -> dict[int, list[int]]:
+    def siblings(self, seqs: Iterable[int]) -> dict[int, list[int]]:
         """For each of `seqs` that shares its parent: all messages with that parent, ascending,
         except those that a fork `omits`."""
         if not self.parents:
@@ -139,9 +139,9 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             if parent not in families:
                 families[parent] = [parent + 1] if self.parent(parent + 1) == parent else []
             families[parent].append(seq)
-        parents = {seq: self.parent(seq) for seq in seqs if not omits(seq)}
+        parents = {seq: self.parent(seq) for seq in seqs if not self.omits(seq)}
         shown = {
-            parent: [each for each in families.get(parent, ()) if not omits(each)]
+            parent: [each for each in families.get(parent, ()) if not self.omits(each)]
             for parent in set(parents.values())
         }
         found = {seq: shown[parent] for seq, parent in parents.items()}
@@ -171,7 +171,9 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
         new_head = None if head == last_seq else head
-        return Tree(self.parents, new_head, version, tuple(left[-LEFT_MAX:]), self.pins)
+        return Tree(
+            self.parents, new_head, version, tuple(left[-LEFT_MAX:]), self.pins, self.omitted
+        )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
         """The tree of the messages up to `last_seq` with this head, as far as it is known at
@@ -182,12 +184,14 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             None if head == last_seq else head,
             left=tuple(each for each in left if each[0] != head),
             pins=tuple(at for at in self.pins if at <= last_seq),
+            omitted=tuple(Branch(list(self.omitted)).between(1, last_seq)),
         )
 
     def is_valid(self, last_seq: int, version: int) -> bool:
         """Whether a context with this newest message and version can have the tree."""
         seqs = [seq for seq, _ in self.parents]
         named = [*seqs, *self.pins, *[seq for seq, _ in self.left]]
+        named += [seq for each in self.omitted for seq in each]
         return (
             len(seqs) <= BRANCHES_MAX
             and len(self.left) <= LEFT_MAX
@@ -209,70 +213,3 @@ def seqs_in(ranges: Iterable[Range]) -> Iterator[int]:
 def count_in(ranges: Iterable[Range]) -> int:
     """The number of messages in these ranges."""
     return sum([last - first + 1 for first, last in ranges])
-
-
-ANCESTORS_MAX: Final = 1_024
-"""Number of ancestors that a fork remembers: the root, and the nearest others."""
-
-_ANCESTOR_ID_BYTES: Final = 8
-
-
-class Lineage(msgspec.Struct, frozen=True, array_like=True):
-    """The origin of a fork."""
-
-    source_id: str
-    seq: int
-    """The last message that the fork has from its source."""
-    root_id: str
-    """The first ancestor, which is no fork itself."""
-    ancestors: tuple[bytes, ...]
-    """The `ancestor_id` of each, from the root to the source."""
-    shared_seqs: tuple[int, ...] = ()
-    """For each of `ancestors`, the last message that the fork has from it."""
-    omitted: tuple[Range, ...] = ()
-    """The messages before `seq` that were on other branches. The fork has tombstones in their
-    place, so that all other messages keep their seqs."""
-
-    def omits(self, seq: int) -> bool:
-        """Whether the fork has left this message out."""
-        return seq in Branch(list(self.omitted))
-
-    def up_to(self, seq: int) -> "Lineage":
-        """The lineage after the fork has lost its messages behind `seq`."""
-        return replace(
-            self,
-            seq=min(self.seq, seq),
-            shared_seqs=tuple(min(each, seq) for each in self.shared_seqs),
-            omitted=tuple(Branch(list(self.omitted)).between(1, seq)),
-        )
-
-
-def ancestor_id(context_id: str, created_at_ms: int) -> bytes:
-    """Tells a context from others that had its id. Its incarnation would not do, because a restore
-    from the archive changes that."""
-    return blake2b(
-        f"{created_at_ms} {context_id}".encode(), digest_size=_ANCESTOR_ID_BYTES
-    ).digest()
-
-
-def fork_lineage(
-    source_id: str, created_at_ms: int, own: Lineage | None, branch: Branch
-) -> Lineage:
-    """The lineage of a fork with this branch. `created_at_ms` and `own` are those of the source."""
-    ancestor, seq = ancestor_id(source_id, created_at_ms), branch.head
-    omitted = tuple(without([(1, seq)], branch.ranges))
-    if own is None:
-        return Lineage(source_id, seq, source_id, (ancestor,), (seq,), omitted)
-    nearest = own.ancestors[1:][2 - ANCESTORS_MAX :]
-    shared = (*own.shared_seqs[:1], *own.shared_seqs[1:][2 - ANCESTORS_MAX :], seq)
-    ancestors = (*own.ancestors[:1], *nearest, ancestor)
-    return Lineage(source_id, seq, own.root_id, ancestors, shared, omitted).up_to(seq)
-
-
-def appender_id(context_id: str, created_at_ms: int, own: Lineage | None, seq: int) -> bytes:
-    """The `ancestor_id` of the context to which message `seq` of this one was appended. Two
-    contexts with the same result have copies of the same message."""
-    shared = () if own is None else zip(own.ancestors, own.shared_seqs, strict=False)
-    return next((ancestor for ancestor, last in shared if seq <= last), None) or ancestor_id(
-        context_id, created_at_ms
-    )

@@ -1,7 +1,7 @@
 """Brings the times of a shard back from the future, where a wrong clock has left them.
 
 No machine can tell whether its clock was ahead then, or is behind now. So an administrator asks for
-it. Messages keep their times, and so does the creation of a context, which names it to its forks.
+it. Messages keep their times, and so does the creation of a context.
 """
 
 from typing import Final

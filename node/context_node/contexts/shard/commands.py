@@ -508,24 +508,6 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
     mark: str
 
 
-class Original(msgspec.Struct, frozen=True, array_like=True):
-    """Names one message in all forks of a family."""
-
-    root_id: str
-    appender_id: bytes
-    """See `appender_id`."""
-    seq: int
-
-
-class HideCopies(msgspec.Struct, frozen=True, array_like=True, tag="hide-copies/1"):
-    """Hide each context with a copy of a message until its own `EraseMessage`, which `actor` has
-    asked for. Without `actor`: no copy is left."""
-
-    at_ms: int
-    original: Original
-    actor: Actor | None
-
-
 class ShareContext(ContextWrite, frozen=True, tag="share/1"):
     """Mark a context of which others in a scope are about to get quotes."""
 
@@ -601,7 +583,6 @@ Command = (
     | FileCommand
     | Compare
     | ResetClock
-    | HideCopies
     | BeginWithdrawal
     | EndWithdrawals
     | NoteCall

@@ -21,7 +21,7 @@ from context_node.contexts.compaction.compactors import Run, rewritten
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.contexts.compaction.limits import Limits
 from context_node.contexts.compaction.plan import Plan
-from context_node.contexts.shard.branches import Branch, Lineage, Tree
+from context_node.contexts.shard.branches import Branch, Tree
 from context_node.contexts.shard.commands import PolicySpec
 from context_node.contexts.shard.erasures import Erasure
 from context_node.contexts.shard.file_state import HeldFile
@@ -223,8 +223,6 @@ class ContextMeta(msgspec.Struct, array_like=True):
     revision: int = 0
     last_seq: int = 0
     tree: Tree = Tree()
-    lineage: Lineage | None = None
-    """If it is a fork: where it comes from."""
     history: HistoryMeta = msgspec.field(default_factory=HistoryMeta)
     window: WindowMeta = msgspec.field(default_factory=WindowMeta)
     opened: list[OpenMessage] = []
@@ -305,10 +303,6 @@ class ContextMeta(msgspec.Struct, array_like=True):
             if each.seq == seq and not each.has_timed_out(self.last_seq, now_ms):
                 return each
         return None
-
-    def omits(self, seq: int) -> bool:
-        """Whether it is a fork that has left this message out."""
-        return self.lineage is not None and self.lineage.omits(seq)
 
 
 def extra_tokens(meta: ContextMeta) -> int:
@@ -521,7 +515,7 @@ class Context:
     """Its own instructions and tools. They have a row of their own."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
     """The files of its messages, by digest. They have rows of their own."""
-    _terms: tuple[bytes, Lineage | None, frozenset[int]] | None = None
+    _terms: tuple[bytes, frozenset[int]] | None = None
 
     @property
     def status(self) -> Status:
@@ -570,10 +564,9 @@ class Context:
     def index_terms(self) -> frozenset[int]:
         """Its terms in the index of lists. They are cached while their inputs stay."""
         meta, known = self.meta, self._terms
-        if known is None or known[0] is not meta.metadata or known[1] is not meta.lineage:
-            terms = index_terms(self.id, meta.metadata, meta.lineage)
-            known = self._terms = meta.metadata, meta.lineage, terms
-        return known[2]
+        if known is None or known[0] is not meta.metadata:
+            known = self._terms = meta.metadata, index_terms(self.id, meta.metadata)
+        return known[1]
 
     def note_stored(self) -> None:
         """The database has all changes of the context."""

@@ -10,8 +10,6 @@ from typing import Final
 
 import msgspec
 
-from context_node.contexts.shard.branches import Lineage
-
 
 class HeldFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A file of a context."""
@@ -40,10 +38,8 @@ class Upload(msgspec.Struct, array_like=True):
     """Of the context whose rows are arriving; 0 if there is none."""
     last_seq: int = 0
     """The newest message among these rows."""
-    lineage: Lineage | None = None
-    """Of a fork, so that an erasure finds it."""
-    erased: tuple[int, ...] = ()
-    """The messages that this fork gets as tombstones."""
+    source_id: str = ""
+    """Of a fork, so that an erasure in the source can cancel the copy."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):

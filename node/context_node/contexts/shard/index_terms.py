@@ -1,8 +1,8 @@
 """The terms under which the index of lists has a context, and those that a list looks up.
 
 A term is a 64-bit hash, so the index has no values of metadata. A context has a term for each
-scalar top-level field of its metadata, for some prefixes of its id, and for its origin as a fork.
-Their number is limited, because a flush moves all entries of a context that has a new message.
+scalar top-level field of its metadata, and for some prefixes of its id. Their number is limited,
+because a flush moves all entries of a context that has a new message.
 """
 
 import math
@@ -11,8 +11,6 @@ from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
-
-from context_node.contexts.shard.branches import Lineage
 
 EVERY: Final = 0
 """The term of all contexts."""
@@ -33,7 +31,7 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(?P<rest>(\.[0-9]+)?([eE][+-]?[0-
 _NUMBER_CHARS_MAX: Final = 400
 
 
-def index_terms(context_id: str, metadata: bytes, lineage: Lineage | None) -> frozenset[int]:
+def index_terms(context_id: str, metadata: bytes) -> frozenset[int]:
     """All terms of a context. `metadata` is a JSON object."""
     terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id))]
     fields = [
@@ -42,8 +40,6 @@ def index_terms(context_id: str, metadata: bytes, lineage: Lineage | None) -> fr
         if (text := scalar_text(value)) is not None
     ]
     terms += [WIDE] if len(fields) > FIELDS_MAX else [field_term(*field) for field in fields]
-    if lineage is not None:
-        terms += [source_term(lineage.source_id), root_term(lineage.root_id)]
     return frozenset(terms)
 
 
@@ -91,16 +87,6 @@ def field_term(name: str, text: str) -> int:
 def prefix_term(prefix: str) -> int:
     """The term of contexts with this one among their `indexed_prefixes`."""
     return _term(f"prefix {prefix}")
-
-
-def source_term(context_id: str) -> int:
-    """The term of the forks of a context."""
-    return _term(f"source {context_id}")
-
-
-def root_term(context_id: str) -> int:
-    """The term of the forks whose first ancestor is this context."""
-    return _term(f"root {context_id}")
 
 
 def _term(text: str) -> int:

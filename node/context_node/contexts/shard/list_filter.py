@@ -10,20 +10,11 @@ import msgspec
 
 from context_node.contexts.api.requests import ListContexts, ListOrder
 from context_node.contexts.shard import index_terms as terms
-from context_node.contexts.shard.branches import ancestor_id
 from context_node.contexts.shard.context import STATUSES, ContextMeta
 
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders
 the list (Unix milliseconds; 0 in a list by id), and the id."""
-
-
-class Family(msgspec.Struct, frozen=True, array_like=True):
-    """The forks that descend from one context."""
-
-    root_id: str
-    ancestor: bytes | None
-    """The `ancestor_id` of the context; None for all forks with this root."""
 
 
 class Search(NamedTuple):
@@ -34,29 +25,19 @@ class Search(NamedTuple):
 
 
 class ListFilter:
-    """The conditions of a request. `family` is what its `descends_from` stands for."""
+    """The conditions of a request."""
 
-    def __init__(self, request: ListContexts, family: Family | None = None) -> None:
+    def __init__(self, request: ListContexts) -> None:
         self.order = request.order
         self.prefix = request.prefix
         self.statuses = [
             number for number, name in enumerate(STATUSES) if request.status in (name, "any")
         ]
         self._request = request
-        self._family = family
 
     def matches(self, context_id: str, meta: ContextMeta) -> bool:
         """Whether the list has this context."""
         if meta.status not in self.statuses or not context_id.startswith(self.prefix):
-            return False
-        lineage, family, source_id = meta.lineage, self._family, self._request.forked_from
-        if source_id is not None and (lineage is None or lineage.source_id != source_id):
-            return False
-        if family is not None and (
-            lineage is None
-            or lineage.root_id != family.root_id
-            or (family.ancestor is not None and family.ancestor not in lineage.ancestors)
-        ):
             return False
         wanted = self._request.metadata
         present = msgspec.json.decode(meta.metadata) if wanted else {}
@@ -64,13 +45,9 @@ class ListFilter:
 
     def searches(self) -> list[Search]:
         """What to look up. The caller also compares `statuses` and `prefix`."""
-        request, family = self._request, self._family
-        common = [] if request.forked_from is None else [terms.source_term(request.forked_from)]
-        if family is not None:
-            common.append(terms.root_term(family.root_id))
-        is_exact = family is None or family.ancestor is None
+        request, is_exact = self._request, True
         if not request.metadata:
-            return [Search(tuple(common), is_exact)]
+            return [Search((), is_exact)]
         fields: list[int] = []
         spellings: list[list[int]] = [[]]
         for name, text in request.metadata.items():
@@ -79,14 +56,8 @@ class ListFilter:
             else:  # "1.0" finds that text, and the number 1, but not the text "1"
                 spellings = [[terms.field_term(name, each)] for each in (text, number)]
                 is_exact = False
-        narrow = [Search((*spelling, *fields, *common), is_exact) for spelling in spellings]
-        return [*narrow, Search((terms.WIDE, *common), False)]
-
-
-def family_of(context_id: str, meta: ContextMeta) -> Family:
-    """The forks that descend from this context."""
-    root_id = context_id if meta.lineage is None else meta.lineage.root_id
-    return Family(root_id, ancestor_id(context_id, meta.created_at_ms))
+        narrow = [Search((*spelling, *fields), is_exact) for spelling in spellings]
+        return [*narrow, Search((terms.WIDE,), False)]
 
 
 def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:

@@ -140,7 +140,9 @@ def needed_versions(record: RewriteRecord) -> set[int]:
 
 
 def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> list[Extent]:
-    """The extents of a rewrite's window, with the bodies of all summaries from `others`."""
+    """The extents of a rewrite's window, with the bodies of all summaries from `others`. A summary
+    whose body is gone is left out: an erasure of several commands has taken it, and has not reached
+    this rewrite, or this fork."""
     bodies = {
         extent.origin: extent.body
         for other in others
@@ -152,6 +154,7 @@ def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> lis
         if isinstance(extent, WithBody) and extent.body is None
         else extent
         for extent in record.extents
+        if not isinstance(extent, WithBody) or extent.body is not None or extent.origin in bodies
     ]
 
 

@@ -16,10 +16,9 @@ from context_node.contexts.compaction.explanations import UNCHANGED, Why, diff_e
 from context_node.contexts.compaction.limits import Limits, limits_of
 from context_node.contexts.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
-from context_node.contexts.shard.branches import appender_id
 from context_node.contexts.shard.changes import Changes, Found
 from context_node.contexts.shard.cluster_state import ClusterState
-from context_node.contexts.shard.commands import ContextCommand, KeyUse, Original, Rules
+from context_node.contexts.shard.commands import ContextCommand, KeyUse, Rules
 from context_node.contexts.shard.context import (
     ArchivePosition,
     Config,
@@ -29,7 +28,7 @@ from context_node.contexts.shard.context import (
     adopt_preamble,
     messages_budget,
 )
-from context_node.contexts.shard.erasures import ERASED_DIGEST, erased_seqs
+from context_node.contexts.shard.erasures import ERASED_DIGEST
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import RestoreProgress
 from context_node.contexts.shard.past_windows import rewrite_record
@@ -102,8 +101,6 @@ class ShardState:
         self.erasures: dict[tuple[str, int], None] = {}
         """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
         first."""
-        self.erasing: dict[Original, Actor] = {}
-        """The messages whose copies are being erased, and for whom; see `is_hidden`."""
         self.withdrawals: dict[int, Withdrawal] = {}
         """By the index of the entry that caused it, what other contexts may still quote and must
         not."""
@@ -141,15 +138,6 @@ class ShardState:
                 retry_after_s=5,
                 why="restoring",
             )
-
-    def is_hidden(self, context_id: str, meta: ContextMeta) -> bool:
-        """Whether a context still has a message whose erasure has begun. Nothing of its text may be
-        read then, because summaries and previews may have that message too."""
-        return bool(self.erasing) and any(
-            has_copy(context_id, meta, original)
-            and original.seq not in erased_seqs(meta.history.erasures)
-            for original in self.erasing
-        )
 
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
@@ -440,16 +428,6 @@ class ShardState:
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
         self.changes.touch(context)
-
-
-def has_copy(context_id: str, meta: ContextMeta, original: Original) -> bool:
-    """Whether a context has a message, or its tombstone."""
-    seq = original.seq
-    return (
-        seq <= meta.last_seq
-        and not meta.omits(seq)
-        and original.appender_id == appender_id(context_id, meta.created_at_ms, meta.lineage, seq)
-    )
 
 
 def compaction_event(context: Context) -> Event:

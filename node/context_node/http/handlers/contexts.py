@@ -111,8 +111,6 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     `metadata.KEY=VALUE` selects contexts with this scalar value in a top-level metadata field. In
     the order `-last_message_at`, a context without messages counts from its creation."""
     call.check_page_limit(query.limit)
-    for source_id in filter(None, (query.forked_from, query.descends_from)):
-        auth.check_context(call.identity, source_id)
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return ContextsResponse([], None)
@@ -137,7 +135,8 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
 async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | None) -> ContextView:
     """Create a context with a copy of the branch that ends at a message.
 
-    The fork has the settings of this context, and its window of that time."""
+    The fork has the settings of this context, and its window of that time. Its metadata also gets
+    the fields `forked_from` and `forked_at_seq`."""
     limits, identity = call.limits, call.identity
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", limits.metadata_bytes_max)

@@ -142,15 +142,19 @@ async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> E
 async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse:
     """Erase a message for good.
 
-    Its seq stays as a tombstone. Its text leaves all windows, the summaries that covered it, the
-    forks that have it, its files and the archive. A retry is safe."""
+    Its seq stays as a tombstone. Its text leaves all windows, the summaries that covered it, its
+    files and the archive. Forks keep their copies; the response lists them. A retry is safe."""
     return await _erase(call, context_id, seq)
 
 
 async def _erase(call: Call, context_id: str, seq: int) -> ErasedResponse:
-    on_progress = call.environment.renew_deadline
-    result = await call.service.erasures.erase_message(context_id, seq, call.actor(), on_progress)
-    return ErasedResponse(seq, result.version)
+    erasures = call.service.erasures
+    result = await erasures.erase_message(context_id, seq, call.actor())
+    call.environment.renew_deadline()
+    forks, is_complete = await erasures.find_forks(context_id, seq, call.identity.prefix)
+    if forks and not call.may_read:
+        forks, is_complete = [], False
+    return ErasedResponse(seq, result.version, forks, is_complete)
 
 
 @routes.add("PATCH", BY_SEQ + "/metadata", WRITE, PATH, **_PATCH)

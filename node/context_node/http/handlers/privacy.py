@@ -48,7 +48,7 @@ _AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-(-?[0-9]{1,18})")
     body_bytes_max=lambda limits: limits.metadata_bytes_max,
 )
 async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
-    """Purge all contexts of a user, with their forks.
+    """Purge all contexts of a user.
 
     Safe to repeat. One request takes about 1,000 contexts; 202 means that more are left. The key
     needs the scopes `read` and `write`."""
@@ -74,7 +74,6 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         dry_run=body.dry_run,
         complete=page.next is None,
         contexts=len(page.contexts),
-        forks=sum(not one.is_match for one in page.contexts),
         messages=sum(one.messages for one in page.contexts),
         ids=sorted(one.id for one in page.contexts),
         next_cursor=page.next and f"{check}.{page.next.shard}.{page.next.after}",
@@ -87,7 +86,7 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
 async def export_contexts(
     call: Call, query: UserExportQuery, filters: dict[str, str]
 ) -> web.StreamResponse:
-    """Stream all contexts of a user, with their forks, as JSON Lines.
+    """Stream all contexts of a user as JSON Lines.
 
     Each line is one context, as `contextstore import` reads it. Give `prefix`,
     `metadata.KEY=VALUE`, or both."""
@@ -148,7 +147,7 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
     details.subject = subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
     details.target = " ".join(fields)
     auth.check_context(identity, prefix or identity.prefix)
-    return Selector(prefix or identity.prefix, metadata, identity.prefix)
+    return Selector(prefix or identity.prefix, metadata)
 
 
 def _page_start(cursor: str, check: str) -> PageStart:

@@ -293,8 +293,8 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the contexts that have the `prefix` and all values of `metadata`, and all their
-    forks. At least one of the two is required."""
+    """Selects the contexts that have the `prefix` and all values of `metadata`. At least one of
+    the two is required."""
 
     prefix: Prefix = ""
     metadata: Annotated[dict[str, str | int | float | bool], Meta(max_length=32)] = {}

@@ -92,10 +92,6 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     status: Literal["active", "tombstoned", "any"] = "active"
-    forked_from: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
-    """Forks of this context."""
-    descends_from: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
-    """Forks of this context, their forks, and so on."""
     order: Literal["id", "-last_message_at", "-updated_at"] = "id"
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """Maximum number of contexts."""

@@ -112,10 +112,15 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):
-    """The erased message, and the version of the context."""
+    """The erased message, and the version of the context. `forks` has the ids of the forks that
+    were made at this message or a later one; the erasure does not change them. `forks_complete` is
+    false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
+    scope `read`."""
 
     seq: Seq
     version: Version
+    forks: list[str]
+    forks_complete: bool
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
@@ -260,14 +265,13 @@ class TicketResponse(msgspec.Struct, frozen=True):
 
 
 class ErasureResponse(msgspec.Struct, frozen=True):
-    """The receipt of one request. `contexts` includes the `forks` that do not match themselves.
-    Unless it is `complete`, send the request again with `next_cursor`."""
+    """The receipt of one request. Unless it is `complete`, send the request again with
+    `next_cursor`."""
 
     request_id: str
     dry_run: bool
     complete: bool
     contexts: Count
-    forks: Count
     messages: Count
     ids: list[str]
     next_cursor: str | None

@@ -57,7 +57,6 @@ from context_node.service.lookups import (
     find_context,
     find_seq,
     require_context,
-    until_visible,
     window_bytes,
 )
 from context_node.service.preparation import (
@@ -268,8 +267,6 @@ class Appends(Operations):
             if request.create
             else None
         )
-        if replica.machine.erasing:  # The response may have the window.
-            await until_visible(replica, context_id)
         config = await self._find_config(replica, context_id, create)
         strategy, has_key = (
             strategy_for(config.policy, replica.machine.policies),

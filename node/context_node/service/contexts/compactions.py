@@ -58,7 +58,6 @@ from context_node.service.lookups import (
     find_with_memory,
     model_members,
     require_context,
-    until_visible,
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, tools_in_force
 from context_node.service.routing import On, Operations, read, write
@@ -204,7 +203,6 @@ class Compactions(Operations):
             items = _to_items(prepared_messages)
         else:
             await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
-            await until_visible(replica, context_id)
             context = require_context(replica, context_id)
             now = context.meta.config
             new, _ = changed_configs(context.meta, command, state.policies)

@@ -45,12 +45,10 @@ from context_node.contexts.api.errors import (
     accepted,
 )
 from context_node.contexts.apply.files import INTERRUPTED
-from context_node.contexts.shard.branches import Lineage
 from context_node.contexts.shard.file_state import (
     CHUNK_BYTES,
     EndUpload,
     StoreChunk,
-    Upload,
     chunk_count,
     split_chunks,
 )
@@ -368,16 +366,15 @@ class Files(Operations):
         self._next_chunk_at_s = at_s + size_bytes / self.upload_bytes_per_second
         await asyncio.sleep(at_s - now_s)
 
-    async def cancel_forks(
-        self, replica: Replica, is_affected: Callable[[Lineage, Upload], bool]
-    ) -> None:
-        """End the uploads of those forks in a shard that are being copied from erased data. They
-        begin again. Afterwards the replica has each fork that was complete before."""
+    @read(On.SHARD_REPLICA)
+    async def cancel_forks(self, shard: int, source_id: str) -> None:
+        """End the uploads of the forks of a context that are being copied into a shard. They begin
+        again."""
+        replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):
-            if load.lineage is not None and is_affected(load.lineage, load):
+            if load.source_id == source_id:
                 await self.end_upload(load.context_id, name)
-                await replica.read_barrier()
 
     @write(On.SHARD_LEADER)
     async def end_upload(self, context_id: str, upload: bytes) -> None:

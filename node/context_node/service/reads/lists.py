@@ -17,17 +17,15 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, next_slice, reserve_memory
-from context_node.contexts.api.errors import ApiError, ContextNotFound, InvalidRequest
+from context_node.contexts.api.errors import ApiError, InvalidRequest
 from context_node.contexts.api.requests import ListContexts
 from context_node.contexts.api.views import ContextPage, ContextView, Totals
 from context_node.contexts.shard.list_filter import (
-    Family,
     ListFilter,
     Position,
-    family_of,
 )
 from context_node.replication.replica import Replica
-from context_node.service.lookups import context_view, describe_context, find_context
+from context_node.service.lookups import context_view, describe_context
 from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, read
 from context_node.storage.errors import StorageError
@@ -51,7 +49,6 @@ class ShardList(msgspec.Struct, frozen=True, array_like=True):
     """What each shard needs for a page."""
 
     request: ListContexts
-    family: Family | None
     after: Position | None
 
 
@@ -65,8 +62,7 @@ class Lists(Operations):
     async def list_contexts(self, request: ListContexts) -> ContextPage:
         """One page of the contexts of all shards, with all acknowledged writes (H5). Raises
         `InvalidRequest` for a cursor of another list."""
-        after, ancestor = _decode_cursor(request), request.descends_from
-        asked = ShardList(request, None if ancestor is None else await self.family(ancestor), after)
+        asked = ShardList(request, _decode_cursor(request))
         indexes = await self.read_indexes()
         found: list[tuple[Position, int]] = []
         for shard, index in enumerate(indexes):
@@ -94,16 +90,6 @@ class Lists(Operations):
         has_more = len(found) > len(page)
         return ContextPage(views, _encode_cursor(request, page[-1][0]) if has_more else None)
 
-    @read(On.SHARD_REPLICA)
-    async def family(self, context_id: str) -> Family:
-        """The forks that descend from a context. Of a purged one only its id is known, so it has a
-        family only if it was no fork itself."""
-        try:
-            meta = (await find_context(self.shards, context_id))[1].meta
-        except ContextNotFound:
-            return Family(context_id, None)
-        return family_of(context_id, meta)
-
     async def read_indexes(self) -> list[int]:
         """`read_index` of each shard. In a cluster each takes a round trip, so they overlap."""
         shards = range(self.shards.count)
@@ -124,7 +110,7 @@ class Lists(Operations):
         """The first positions of one shard at `index` or later: one more than a page has. Later
         ones than `before` are left out, because other shards have enough earlier ones."""
         replica = await self.replica_at(shard, index)
-        wanted = ListFilter(asked.request, asked.family)
+        wanted = ListFilter(asked.request)
         return await find_positions(replica, wanted, asked.after, asked.request.limit + 1, before)
 
     @read(On.SHARD_REPLICA)
@@ -133,7 +119,7 @@ class Lists(Operations):
     ) -> list[ContextView]:
         """Those of these contexts that still belong to the list."""
         replica = await self.replica_at(shard, index)
-        wanted, changes = ListFilter(asked.request, asked.family), replica.machine.changes
+        wanted, changes = ListFilter(asked.request), replica.machine.changes
         views = []
         for context_id in ids:
             if (context := changes.contexts.get(context_id)) is not None:

@@ -110,11 +110,11 @@ class Reads(Operations):
             if ranges:
                 raise not_found(context.id)
             return Page([], last_seq, None, head_seq, previous=None, next=None, siblings={})
-        siblings = tree.siblings(sorted([seq for seq, _ in rows]), meta.omits)
+        siblings = tree.siblings(sorted([seq for seq, _ in rows]))
         if sum(map(len, siblings.values())) > PAGE_SIBLINGS_MAX:
             counts = list(accumulate(len(siblings.get(seq, ())) for seq, _ in rows))
             rows = rows[: max(1, bisect_right(counts, PAGE_SIBLINGS_MAX))]
-            siblings = tree.siblings(sorted([seq for seq, _ in rows]), meta.omits)
+            siblings = tree.siblings(sorted([seq for seq, _ in rows]))
         oldest, newest = sorted((rows[0][0], rows[-1][0]))
         older, newer = shown.before(oldest, 1), shown.after(newest, 1)
         following = older if descending else newer
@@ -177,7 +177,7 @@ class Reads(Operations):
             if replica.context(context_id) is context:
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
-        own = [row for row in rows if has_omitted or not context.meta.omits(row[0])]
+        own = [row for row in rows if has_omitted or not context.meta.tree.omits(row[0])]
         return [body for _, body in with_patches(replica, context, own)], rows[-1][0]
 
 

@@ -126,7 +126,7 @@ class OtherContexts(Operations):
 
     async def list_notes(self, prefix: str, key: str, value: str, tokens_max: int) -> Notes:
         """The `best_notes` for a new context whose id has the prefix."""
-        asking = Asking(Peers(RecallScope(self.tenants.of(prefix), key, value), ""))
+        asking = Asking(Peers(RecallScope(self.tenants.of(prefix), key, value)))
         best = await self.best_notes(asking, tokens_max)
         notes = [Note(at.context_id, at.seq, text) for at, (text, _) in best.items()]
         return Notes(notes, complete=not asking.is_partial)
@@ -201,7 +201,7 @@ class OtherContexts(Operations):
         for each in chosen:
             await pause(replica)
             context = replica.context(each.id)
-            if context is not None and not replica.machine.is_hidden(each.id, context.meta):
+            if context is not None:
                 found += await self._sentences(replica, context, len(chosen))
         return found
 
@@ -270,10 +270,8 @@ class OtherContexts(Operations):
     ) -> list[int]:
         """Those that a model may get. Whatever changes that from now on withdraws them."""
         meta = context.meta
-        if (
-            peers.scope not in meta.sharing.shared_in
-            or not peers.has(context.id, meta, self.tenants)
-            or replica.machine.is_hidden(context.id, meta)
+        if peers.scope not in meta.sharing.shared_in or not peers.has(
+            context.id, meta, self.tenants
         ):
             return []
         visible = meta.visible()

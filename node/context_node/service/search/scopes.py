@@ -6,6 +6,7 @@ key asks.
 
 import msgspec
 
+from context_node.contexts.api.requests import FORKED_FROM
 from context_node.contexts.api.searches import SearchContexts
 from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta
 from context_node.contexts.shard.policies import Policy, recall_for
@@ -14,18 +15,19 @@ from context_node.service.lookups import Tenants
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """The active contexts of a scope, except one family of forks. Those have the asking context's
-    own messages, also the ones that it has hidden."""
+    """The active contexts of a scope, except the asking context, its source, and the forks of both.
+    Those have the asking context's own messages, also the ones that it has hidden or erased."""
 
     scope: RecallScope
-    root_id: str
+    origins: frozenset[str] = frozenset()
+    """The ids of the asking context and of its source."""
     own_id: str = ""
-    """A member of that family that counts all the same."""
+    """A context that counts all the same."""
 
     def has(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> bool:
         return (
             meta.status == ACTIVE
-            and (context_id == self.own_id or _root_id(context_id, meta) != self.root_id)
+            and (context_id == self.own_id or self.origins.isdisjoint(_origins(context_id, meta)))
             and self.scope.has(meta.metadata)
             and tenants.of(context_id) == self.scope.tenant
         )
@@ -42,8 +44,9 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
     key = None if settings is None else settings.scope
     if key is None or (value := scope_value(meta.metadata, key)) is None:
         return None
-    return Peers(RecallScope(tenants.of(context.id), key, value), _root_id(context.id, meta))
+    return Peers(RecallScope(tenants.of(context.id), key, value), _origins(context.id, meta))
 
 
-def _root_id(context_id: str, meta: ContextMeta) -> str:
-    return context_id if meta.lineage is None else meta.lineage.root_id
+def _origins(context_id: str, meta: ContextMeta) -> frozenset[str]:
+    source_id = msgspec.json.decode(meta.metadata).get(FORKED_FROM)
+    return frozenset([context_id, source_id] if isinstance(source_id, str) else [context_id])

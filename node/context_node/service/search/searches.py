@@ -502,4 +502,4 @@ def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
     if (present := same_context(replica, context)) is None:
         return None
     is_erased = seq in erased_seqs(present.meta.history.erasures)
-    return None if is_erased or replica.machine.is_hidden(present.id, present.meta) else present
+    return None if is_erased else present

@@ -36,7 +36,6 @@ from context_node.messages.file_stubs import SIGN, may_have_files
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader, hot_history, hot_rows, with_patches
-from context_node.service.lookups import being_erased
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 256 << 10
@@ -249,8 +248,6 @@ class Subscription:
             if seq == self._position or context is None or seq <= context.cold_seq:
                 self._go_back_before(seq)
                 break
-            if self._replica.machine.is_hidden(context.id, context.meta):
-                raise being_erased()
             rows = hot_history(self._replica, context, seq, seq)
             for _, body in with_patches(self._replica, context, rows):
                 self._ready.append(self._frames.frame(seq, body))
@@ -275,8 +272,6 @@ class Subscription:
             upto = min(upto, max(self._notices[0][0], first))
         if (context := self._context()) is None:
             self._take((), upto)
-        elif self._replica.machine.is_hidden(context.id, context.meta):
-            raise being_erased()
         elif first > context.cold_seq:
             rows = hot_history(self._replica, context, first, upto)
             self._take(with_patches(self._replica, context, rows), upto)

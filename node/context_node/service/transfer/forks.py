@@ -3,14 +3,15 @@
 The node that is asked reads the source in slices, and loads them into the shard of the fork. The
 fork becomes visible with its last slice.
 
-Invariant: a fork has no text that an erasure has removed (H8). Its load names its lineage from the
-first slice on, so that an erasure finds and cancels it. After the last slice the source is asked
-whether it has had an erasure before that.
+Invariant: a fork lacks the text that an erasure has removed from its source, or it was complete
+before the erasure listed the forks (H8). Its load names the source from the first slice on, so that
+the erasure cancels it. After the last slice the source is asked whether it has had an erasure.
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -26,14 +27,15 @@ from context_node.contexts.api.errors import (
     OutcomeUnknown,
     Stale,
     StorageLimitExceeded,
+    TooLarge,
 )
 from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.requests import Fork
+from context_node.contexts.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
 from context_node.contexts.api.views import ContextView
 from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
 from context_node.contexts.apply.loads import INTERRUPTED, exists
 from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.shard.branches import Branch, fork_lineage
+from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.changes import Found
 from context_node.contexts.shard.commands import KeyUse, StoredMessage, key_use
 from context_node.contexts.shard.context import (
@@ -45,7 +47,7 @@ from context_node.contexts.shard.context import (
     SideRows,
     context_size_bytes,
 )
-from context_node.contexts.shard.erasures import erased_seqs, omitted
+from context_node.contexts.shard.erasures import omitted
 from context_node.contexts.shard.file_state import Upload
 from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
 from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
@@ -53,6 +55,7 @@ from context_node.contexts.shard.shard_state import not_found
 from context_node.contexts.shard.sharing import Sharing
 from context_node.contexts.window.extents import Extent, WithBody, without_shared
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
+from context_node.contexts.window.ranges import without
 from context_node.messages.parts import encode_json
 from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.replication.command_needs import id_rows
@@ -117,7 +120,7 @@ class Forks(Operations):
     ) -> ContextView:
         """Create the context `fork_id` from the branch of another one that ends at `request.seq`.
         `on_progress` is called after each slice. Raises `ContextNotFound`, `MessageNotFound`,
-        `ContextExists`, `ArchiveUnavailable` and `StorageLimitExceeded`."""
+        `ContextExists`, `ArchiveUnavailable`, `TooLarge` and `StorageLimitExceeded`."""
         key = key_use(request.key, encode_json([source_id, request.seq, request.metadata]))
 
         async def attempt() -> ContextView:
@@ -150,9 +153,7 @@ class Forks(Operations):
     ) -> tuple[int, Completion]:
         """Load all rows. Returns the number of parts, and what completes the fork."""
         meta, copy, parts = plan.meta, ContextCopy(), 0
-        start = Upload(
-            fork_id, lineage=meta.lineage, erased=tuple(erased_seqs(meta.history.erasures))
-        )
+        start = Upload(fork_id, source_id=source_id)
         try:
             async for batch in self._batches(source_id, plan, copy):
                 meta.history.size_bytes = copy.history_bytes
@@ -239,10 +240,10 @@ class Forks(Operations):
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
         await replica.stored()
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
-        meta = _fork_meta(source_id, old, point, prompt_seq)
+        meta = _fork_meta(old, point, prompt_seq)
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
-        if request.metadata is not None:
-            meta.metadata = encode_json(request.metadata)
+        given = msgspec.json.decode(old.metadata) if request.metadata is None else request.metadata
+        meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
         lacks_from = version + 1 if past.next_known_version(0) <= version else 0
         return ForkPlan(
@@ -330,7 +331,7 @@ def _open_messages(
     return found
 
 
-def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
+def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
     """The record of a fork. The end of its load gives it its times and its first window."""
     # Its messages may have been replaced after later ones came.
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
@@ -338,8 +339,7 @@ def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: i
     meta = meta_upto(replace(old, version=version - 1), point.seq, point.seq)
     meta.status, meta.tombstoned_at_ms = ACTIVE, None
     meta.version, meta.revision = version, 1
-    meta.tree = replace(meta.tree, pins=())
-    meta.lineage = fork_lineage(source_id, old.created_at_ms, old.lineage, branch)
+    meta.tree = replace(meta.tree, pins=(), omitted=tuple(without([(1, point.seq)], branch.ranges)))
     meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)
     meta.sharing = Sharing(received_seq=old.sharing.received_seq)
     history, window = meta.history, meta.window
@@ -351,6 +351,19 @@ def _fork_meta(source_id: str, old: ContextMeta, point: ForkPoint, prompt_seq: i
     if window.preamble.version is None or window.preamble.version >= version:
         window.preamble = replace(window.preamble, version=version)
     return meta
+
+
+def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max: int) -> bytes:
+    """Raises `TooLarge`."""
+    metadata = encode_json({**given, FORKED_FROM: source_id, FORKED_AT_SEQ: seq})
+    if len(metadata) > bytes_max:
+        raise TooLarge(
+            f"With {FORKED_FROM} and {FORKED_AT_SEQ}, the fork's metadata has {len(metadata)}"
+            f" bytes; it may have at most {bytes_max}. Give the fork smaller metadata.",
+            field="metadata",
+            bytes_max=bytes_max,
+        )
+    return metadata
 
 
 def _own_rewrites(

@@ -13,7 +13,6 @@ first question about a prefix sums its rows. After that, each flush adds its gro
 only in memory, so they cannot differ from the rows after a crash or a snapshot.
 """
 
-import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -23,8 +22,6 @@ from context_node.contexts.api.views import Totals
 from context_node.contexts.shard.context import STATUSES
 from context_node.contexts.shard.index_terms import EVERY, indexed_prefixes, prefix_term
 from context_node.contexts.shard.list_filter import ListFilter, Position
-from context_node.storage.state.rows import ContextRow
-from context_node.storage.state.tables import CONTEXTS
 
 SORTED_MAX: Final = 256
 """Number of contexts below which a query sorts them, instead of searching another order for
@@ -87,13 +84,6 @@ class Listings:
         else:
             scans = self._by_other_order(wanted, terms)
         return [self._positions(scan, wanted, after, batch) for scan in scans]
-
-    def with_terms(self, terms: Sequence[int], after: int, limit: int) -> list[ContextRow]:
-        """The first contexts after an ordinal that have any of `terms`."""
-        ids = "SELECT id FROM listings WHERE term IN (SELECT value FROM json_each(?))"
-        statement = f"{CONTEXTS} WHERE id IN ({ids}) AND +ordinal>? ORDER BY +ordinal LIMIT ?"
-        rows = self._query(statement, (json.dumps(terms), after, limit))
-        return [ContextRow(*row) for row in rows]
 
     def _by_message(
         self,

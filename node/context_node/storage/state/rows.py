@@ -14,10 +14,8 @@ import msgspec
 
 from context_node.contexts.api.results import CommandResult
 from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.changes import Changes, LoadedBatch
 from context_node.contexts.shard.cluster_state import ClusterState
-from context_node.contexts.shard.commands import Original
 from context_node.contexts.shard.context import (
     ContextMeta,
     context_size_bytes,
@@ -160,7 +158,6 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     keys_since_ms: int = 0
     erased_messages: int = 0
     reached_ms: int = 0
-    erasing: tuple[tuple[Original, Actor], ...] = ()
     withdrawals: dict[int, Withdrawal] = {}
     withdrawn_index: int = 0
 
@@ -188,7 +185,6 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         keys_since_ms=machine.keys_since_ms,
         erased_messages=machine.erased_messages,
         reached_ms=machine.reached_ms,
-        erasing=tuple(machine.erasing.items()),
         withdrawals=machine.withdrawals,
         withdrawn_index=machine.withdrawn_index,
     )
@@ -263,7 +259,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.erasures = dict.fromkeys(kept.erasures)
     machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
     machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
-    machine.uploads, machine.erasing = kept.uploads, dict(kept.erasing)
+    machine.uploads = kept.uploads
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
@@ -279,7 +275,7 @@ def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
     if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
-    terms = index_terms(end.id, meta.metadata, meta.lineage)
+    terms = index_terms(end.id, meta.metadata)
     rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))
