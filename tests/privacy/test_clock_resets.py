@@ -13,6 +13,7 @@ from context_node.cli.commands import main
 from context_node.contexts.shard.audit import AuditFilter
 from context_node.health.conditions import NodeCondition
 from context_node.service.contexts import clock_resets
+from support.machine.waiting import until
 from support.nodes.running_nodes import Clock, append, list_ids
 from support.nodes.served_nodes import Served, served
 
@@ -43,8 +44,11 @@ async def write_in_the_future(one: Served) -> None:
     one.clock.now_ms -= YEAR_MS
 
 
-async def take(one: Served) -> list[Any]:
-    return list((await one.ask("GET", "/compactions?wait_s=20"))["compactions"])
+async def begin_run(one: Served) -> object:
+    """Reserve a range of `chat`, as soon as the node would give it to a compactor."""
+    runs, key = one.node.node.runs, (0, "chat")
+    await until(lambda: key in dict(runs.due.ready(one.clock.now_ms, ())), "a run to be due")
+    return await runs.begin(key, lambda *_: 0)
 
 
 async def test_s7_a_reset_brings_back_order_expiry_and_keys(
@@ -80,14 +84,15 @@ async def test_s7_a_reset_brings_back_order_expiry_and_keys(
 
 async def test_s7_summaries_go_on_after_a_reset(tmp_path: Path) -> None:
     async with served(tmp_path, present(), shards=1) as one:
-        await one.ask("PUT", "/policies/p", {"strategy": "worker", "config": {}})
+        policy = {"strategy": "webhook", "config": {"url": "http://127.0.0.1:9"}}
+        await one.ask("PUT", "/policies/p", policy)
         await write_in_the_future(one)
         await one.chat("chat", *[" word" * 40] * 20, token_budget=1000, policy={"ref": "p"})
-        assert len(await take(one)) == 1  # Its worker never returns.
+        assert await begin_run(one)  # It never ends.
 
         await reset(one)
 
-        assert len(await take(one)) == 1
+        assert await begin_run(one)
 
 
 async def test_a_reset_is_refused_while_the_two_clocks_differ(tmp_path: Path) -> None:
