@@ -7,7 +7,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from typing import Any
 from unittest.mock import Mock
+from uuid import uuid4
 
 import pytest
 from hypothesis import HealthCheck, Phase, example, given, settings
@@ -16,13 +18,16 @@ from hypothesis import strategies as st
 from context_node.replication import replica
 from contextstore import AsyncStore
 from support.archive.postgres import postgres_server
+from support.compactors.endpoints import endpoint, silence
 from support.machine.effort import EFFORT, seeds
 from support.nodes.archived_nodes import archived_node
 from support.nodes.backed_up_nodes import in_memory
-from support.nodes.http_api import http_api
+from support.nodes.clusters import TestCluster, until
+from support.nodes.http_api import Api, Response, http_api
 from support.nodes.mixed_operations import POLICIES, Chats
+from support.nodes.mixed_summaries import SummarizedChats
 from support.nodes.restored_nodes import back_up, restore
-from support.nodes.running_nodes import NodeLife, life, run
+from support.nodes.running_nodes import Clock, NodeLife, life, run
 from support.raft.entry_tape import EntryTape
 
 pytestmark = pytest.mark.generated
@@ -31,14 +36,27 @@ STEPS = 40
 
 
 @asynccontextmanager
-async def served(node: NodeLife, settle: Callable[[], Awaitable[None]]) -> AsyncIterator[Chats]:
-    async with http_api(node.service) as api, AsyncStore(api.server.url) as store:
-        yield Chats(api, store, settle)
+async def served(
+    node: NodeLife, settle: Callable[[], Awaitable[None]]
+) -> AsyncIterator[SummarizedChats]:
+    async with (
+        http_api(node.service) as api,
+        AsyncStore(api.server.url) as store,
+        endpoint(silence) as model,
+    ):
+        chats = SummarizedChats(api, store, settle, nodes=[node], url=model.url)
+        model.respond = chats.respond
+        yield chats
 
 
 async def forget(node: NodeLife) -> None:
     await node.flush_all()
     node.forget_all()
+
+
+def move(chats: SummarizedChats, to: SummarizedChats) -> None:
+    """Go on with the same chats through another server."""
+    chats.api, chats.store, chats.settle, chats.nodes = to.api, to.store, to.settle, to.nodes
 
 
 async def take_steps(chats: Chats, random: Random, count: int) -> None:
@@ -55,10 +73,10 @@ async def live_and_move(folder: Path, seed: int) -> None:
     async with served(old, lambda: forget(old)) as chats:
         await chats.begin(seed)
         await take_steps(chats, random, STEPS * 3 // 4)
-    await restore(new.service, destination, await back_up(old.service, destination))
-    async with served(new, lambda: forget(new)) as moved:
-        chats.api, chats.store, chats.settle = moved.api, moved.store, moved.settle
-        await take_steps(chats, random, STEPS // 4)
+        await restore(new.service, destination, await back_up(old.service, destination))
+        async with served(new, lambda: forget(new)) as moved:
+            move(chats, moved)
+            await take_steps(chats, random, STEPS // 4)
     await asyncio.gather(old.stop(), new.stop())
 
 
@@ -73,6 +91,25 @@ async def live_and_move(folder: Path, seed: int) -> None:
 def test_w1_w2_w8_h8_hold_after_any_operation_and_after_a_restore(seed: int) -> None:
     with TemporaryDirectory() as folder:
         run(live_and_move(Path(folder), seed))
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_w1_w2_w8_h8_hold_with_every_strategy(tmp_path: Path, seed: int) -> None:
+    async def check() -> None:
+        node, random = await life(tmp_path).start(), Random(seed)
+        async with served(node, lambda: forget(node)) as chats:
+            await chats.begin(seed, policy=POLICIES[0])
+            for policy in chats.policies:
+                await chats.api.call("PUT", "/v1/contexts/chat", {"policy": policy})
+                await chats.talk()
+                while "ref" in policy and policy["ref"] not in chats.summarized_by:
+                    await chats.run_compactors()
+                await chats.check("chat")
+            await chats.erase()
+            await take_steps(chats, random, STEPS // 8)
+        await node.stop()
+
+    run(check())
 
 
 @pytest.mark.parametrize("seed", seeds(4))
@@ -142,3 +179,65 @@ def test_w1_w2_w8_h8_hold_when_old_messages_come_from_the_archive(
 
     with postgres_server() as server:
         run(check(server.dsn))
+
+
+class KillingApi(Api):
+    """Kills `victim` while its write number `countdown` is under way. Like the clients, it repeats
+    a request that gets 503, with the same idempotency key."""
+
+    def __init__(self, api: Api, victim: NodeLife, countdown: int) -> None:
+        super().__init__(api.server, api.session)
+        self._victim, self._countdown = victim, countdown
+
+    async def call(self, method: str, path: str, body: Any = None, *_: Any, **__: Any) -> Response:
+        headers = {"Idempotency-Key": uuid4().hex} if method == "POST" else {}
+
+        async def attempt() -> Response | None:
+            response = await Api.call(self, method, path, body, headers)
+            return None if response.status == 503 else response
+
+        self._countdown -= method != "GET"
+        is_due = method != "GET" and self._countdown == 0
+        return (await asyncio.gather(until(attempt), *([self._kill()] if is_due else [])))[0]
+
+    async def _kill(self) -> None:
+        """Wait for the next entry in a log of the victim, unless the write goes elsewhere."""
+        before = [each.group.last_index for each in self._victim.replicas]
+        for _ in range(200):
+            if before != [each.group.last_index for each in self._victim.replicas]:
+                break
+            await asyncio.sleep(0)
+        await self._victim.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.crash
+@pytest.mark.parametrize("seed", seeds(10))
+def test_w1_w2_w8_h8_hold_on_three_nodes_whose_leaders_are_killed(
+    tmp_path: Path, seed: int
+) -> None:
+    async def check() -> None:
+        cluster, random = await TestCluster(tmp_path, clock=Clock()).start(3), Random(seed)
+
+        async def settle() -> None:
+            for node in cluster.alive:
+                node.forget_all()
+
+        async with served(cluster.nodes[0], settle) as chats:
+            await chats.begin(seed)
+            for _ in range(4):
+                shard = cluster.nodes[0].node.shards.replica_for(random.choice(chats.ids)).shard
+                leader = await cluster.leader(shard)
+                others = [node for node in cluster.nodes if node is not leader]
+                async with served(random.choice(others), settle) as moved:
+                    move(chats, moved)
+                    chats.api = KillingApi(moved.api, leader, random.randint(1, 6))
+                    chats.nodes = others
+                    while leader in cluster.alive:
+                        await take_steps(chats, random, 1)
+                    await take_steps(chats, random, STEPS // 4)
+                await cluster.restart(leader)
+                await until(cluster.is_quiet)
+        await cluster.stop()
+
+    run(check(), deadline_s=600)

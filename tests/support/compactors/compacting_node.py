@@ -1,7 +1,6 @@
 """A node with its compactors behind an HTTP server, in the test's process."""
 
 import asyncio
-import os
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -12,8 +11,8 @@ from typing import Any
 from context_node.compactors.runner import Compactors
 from context_node.config.settings import CompactorOptions
 from context_node.server.node import Node
-from context_node.server.options import NodeOptions
 from support.nodes.http_api import Api, http_api
+from support.nodes.running_nodes import NodeLife, life
 
 
 def now_ms() -> int:
@@ -96,30 +95,33 @@ async def compacting_node(
     tenant_of: Callable[[str], str] = lambda _: "",
 ) -> AsyncIterator[CompactingNode]:
     """Run a node until the test ends. A fatal error of the node fails the test."""
-    failures: list[BaseException] = []
-    options = CompactorOptions(keys_dir, backoff_s=backoff_s)
-    node = Node(
-        NodeOptions(data_dir=data_dir, shards=2, compactors=options),
-        now_ms=now_ms,
-        random_bytes=os.urandom,
-        on_fatal=failures.append,
-    )
+    node = life(data_dir, compactors=CompactorOptions(keys_dir, backoff_s=backoff_s))
+    node.clock = now_ms
     await node.start()
+    try:
+        async with compacting(node, tenant_of) as compactors, http_api(node.service) as api:
+            yield CompactingNode(api, node.node, compactors)
+    finally:
+        await node.stop()
+
+
+@asynccontextmanager
+async def compacting(
+    node: NodeLife, tenant_of: Callable[[str], str] = lambda _: ""
+) -> AsyncIterator[Compactors]:
+    """Run the compactors of a running node, as `server/process.py` does."""
     compactors = Compactors(
-        node.runs,
+        node.node.runs,
         node.service.compactions.compact,
         node.service.files.with_files,
-        options,
-        now_ms=now_ms,
+        node.options.compactors,
+        now_ms=node.clock,
         jitter=lambda: 0.5,
         tenant_of=tenant_of,
     )
     task = asyncio.create_task(compactors.run())
     try:
-        async with http_api(node.service) as api:
-            yield CompactingNode(api, node, compactors)
+        yield compactors
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        await node.stop()
-    assert not failures, failures

@@ -33,6 +33,7 @@ POLICIES = (
     {"strategy": "agent", "recall": {"when": "always"}},
     {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
+    {"strategy": "skip_parts"},
 )
 WORKERS: tuple[Message, ...] = (
     {"model": "gpt-5.2", "budget": 4_000, "instructions": "Answer in English."},
@@ -296,6 +297,7 @@ class Chats:
         _check_filled((await self.api.get(f"{path}/context?explain=true")).json, context, history)
         settings = {name: context.get(name) for name in ("model", "instructions", "tools")}
         policy: Any = {name: value for name, value in context["policy"].items() if value}
+        policy = {"ref": policy["ref"]} if "ref" in policy else policy
         chat = self.store.context(
             context_id, budget=context["token_budget"], policy=policy, **settings
         )
@@ -480,7 +482,7 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
         for each in window["explanation"]
         for seq in range(each["from_seq"], each["to_seq"] + 1)
     }
-    has_limit = "limit" in context["policy"]["config"]
+    has_limit = "limit" in context["policy"].get("config", {})
     if "evicted" not in states.values() or has_limit or "'compaction'" in str(history):
         return
     size = window["used_tokens"]
