@@ -50,8 +50,8 @@ faults-sim-replay: setup ## Run one seed of the simulation again, and log its ev
 faults-sim-mutants: setup ## Plant bugs, and count the seeds until the simulation finds each (ARGS="--seeds 200 vote")
 	cd tests && ../$(BIN)/python -m simulation mutants $(ARGS)
 
-faults-mixed-mutants: setup ## Plant bugs where two features meet, and show that the mixed test finds each (1 min)
-	$(BIN)/python -m pytest -v tests/mixed/test_planted_bugs.py $(ARGS)
+faults-mixed-mutants: setup ## Plant bugs where two features meet, and show that the mixed test finds each
+	$(BIN)/python -m pytest -v -rP --show-capture=stdout tests/mixed/test_planted_bugs.py $(ARGS)
 
 faults-chaos: setup ## Inject faults into real nodes under load, and check every response (ARGS="--seconds 180 --nodes 5")
 	$(BIN)/python bench/faults/clusters.py chaos $(ARGS)

@@ -2,14 +2,14 @@
 
     make faults NAME=mixed-mutants
 
-Each bug is planted in an interpreter of its own, which runs this file as a program. If a change of
-the operations makes a seed miss its bug, this command looks for another seed:
-
-    PYTHONPATH=tests .venv/bin/python tests/mixed/test_planted_bugs.py "NAME OF THE BUG" $(seq 100)
+Each bug is planted in an interpreter of its own, which runs this file as a program. It tries the
+bug's own seed, and then one seed after the other. So a change of the operations only makes the test
+slower. The command prints the seeds that have found the bugs: copy them here.
 """
 
 import contextlib
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -20,11 +20,16 @@ import pytest
 
 from support.contexts.planted import Mutant, edited, module_source, module_with, plant
 
+pytestmark = pytest.mark.slow
+
+SEEDS_MAX = 150
+
 
 class Bug(NamedTuple):
     promise: str
     """The promise whose check must fail."""
     seed: int
+    """Is tried first."""
     old: str
     """Code that the node has exactly once."""
     new: str
@@ -70,19 +75,19 @@ BUGS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 def test_the_mixed_test_finds_a_planted_bug(name: str) -> None:
-    bug = BUGS[name]
-    assert broken_promise(bug.seed) is None, "the seed fails without the bug"
     planted = subprocess.run(
-        [sys.executable, __file__, name, str(bug.seed)],
+        [sys.executable, __file__, name],
         env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
         stdout=subprocess.PIPE,
         text=True,
         check=True,
     )
-    assert planted.stdout.startswith(f"seed {bug.seed}: {bug.promise}")
+    assert planted.stdout, f"none of {SEEDS_MAX} seeds breaks {BUGS[name].promise}"
+    seed = int(planted.stdout)
+    assert broken_promise(seed) is None, f"seed {seed} also fails without the bug"
+    print(f"found by seed {seed}")
 
 
 @pytest.mark.parametrize("name", BUGS)
@@ -96,7 +101,7 @@ def broken_promise(seed: int) -> str | None:
     # A bug must be planted before the node's modules are imported.
     from mixed.test_all_operations import live_and_move, run
 
-    with TemporaryDirectory() as folder, contextlib.redirect_stdout(sys.stderr):
+    with TemporaryDirectory() as folder, contextlib.redirect_stdout(None):
         try:
             run(live_and_move(Path(folder), seed))
         except AssertionError as error:
@@ -104,15 +109,15 @@ def broken_promise(seed: int) -> str | None:
     return None
 
 
-def main(name: str, *seeds: str) -> None:
-    """Plant a bug, and print the first of the seeds that finds it."""
-    promise, _, old, new = BUGS[name]
+def main(name: str) -> None:
+    """Plant a bug, and print the first seed with which the check of its promise fails."""
+    promise, first, old, new = BUGS[name]
     plant(Mutant(name, promise, ((module_with(old), old, new),)))
-    for seed in seeds:
-        if (message := broken_promise(int(seed))) is not None:
-            print(f"seed {seed}: {message}")
+    for seed in dict.fromkeys((first, *range(SEEDS_MAX))):
+        if re.match(rf"{promise}\b", broken_promise(seed) or ""):
+            print(seed)
             return
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1])
