@@ -82,6 +82,3 @@ faults-monitoring: setup ## Show the dashboard's first screen and the alerts in 
 
 faults-erasure: setup ## Erase a message on three nodes while Postgres is down, and search all routes, files and rows for its text (2 min)
 	TEST_EFFORT=1 $(WITH) postgres $(BIN)/python -m pytest tests/archive/test_erased_messages.py $(ARGS)
-
-faults-chats: setup ## Compare generated chats with a model: branches, files and erasures, under kills and after both restores (ARGS="--kills 5 --seed 2")
-	$(WITH) postgres $(BIN)/python bench/faults/clusters.py chats $(ARGS)

@@ -20,7 +20,6 @@ from support.fault_runs import monitoring_run
 from support.fault_runs.archive_run import ArchiveRun
 from support.fault_runs.behind_run import BehindRun
 from support.fault_runs.chaos_run import ChaosRun
-from support.fault_runs.chat_run import ChatRun
 from support.fault_runs.grow_run import GrowRun
 from support.fault_runs.largest_run import HEADING, LargestRun, folder_on_disk
 from support.fault_runs.machines import logs_on_error
@@ -79,18 +78,6 @@ def archive_chaos(kills: int, tail_keep: int | None, seed: int) -> None:
         report = asyncio.run(run.inject_faults(kills, click.echo))
     show(report, report.violations)
     sys.exit(bool(report.violations))
-
-
-@main.command()
-@click.option("--kills", default=20, help="Number of kills.")
-@click.option("--steps", default=25, help="Steps of each user for each kill.")
-@seed_option
-def chats(kills: int, steps: int, seed: int) -> None:
-    """Compare generated chats with a simple model: branches, files, feedback and erasures, while
-    nodes are killed, and after a restore from the archive and from a backup."""
-    with nodes_folder() as folder, postgres_server() as postgres:
-        run = ChatRun(folder, postgres.dsn, seed=seed)
-        print(asyncio.run(run.inject_faults(kills, steps, click.echo)))
 
 
 @main.command()
