@@ -53,8 +53,8 @@ faults-sim-mutants: setup ## Plant bugs, and count the seeds until the simulatio
 faults-mixed-mutants: setup ## Plant bugs where two features meet, and show that the mixed test finds each
 	$(BIN)/python -m pytest -v -rP --show-capture=stdout tests/mixed/test_planted_bugs.py $(ARGS)
 
-faults-chaos: setup ## Inject faults into real nodes under load, and check every response (ARGS="--seconds 180 --nodes 5")
-	$(BIN)/python bench/faults/clusters.py chaos $(ARGS)
+faults-chaos: setup ## Inject faults into real nodes under load, and check every response (ARGS="--seconds 180 --nodes 5", ARGS="--scenario grow", ARGS=--help)
+	$(WITH) postgres $(BIN)/python bench/faults/clusters.py chaos $(ARGS)
 
 faults-crash: setup ## Kill a node under load and cut its power, 100 times each (ARGS="--kills 20")
 	$(BIN)/python bench/faults/crash.py $(ARGS)
@@ -62,23 +62,8 @@ faults-crash: setup ## Kill a node under load and cut its power, 100 times each 
 faults-corruption: setup ## Damage the files of one node of three, and of single nodes, 1,000 times each (ARGS="--faults 100")
 	$(BIN)/python bench/faults/corruption.py $(ARGS)
 
-faults-grow: setup ## Grow a development node to 3 and 5 nodes and back to 3 under load (2 min)
-	$(BIN)/python bench/faults/clusters.py grow $(ARGS)
-
-faults-behind: setup ## Let a node miss 500,000 messages and catch up by snapshots under load (ARGS="--messages 50000")
-	$(BIN)/python bench/faults/clusters.py behind $(ARGS)
-
 faults-largest: setup ## Send the largest form of every route to nodes under a memory limit, alone and 50 at once (needs root; ARGS="getWindow --at-once 10 --nodes 1 --limit 256")
 	$(BIN)/python bench/faults/clusters.py largest $(ARGS)
 
 faults-soak: setup ## Run three nodes for an hour with restarts, and check that nothing grows (ARGS="--minutes 12")
 	$(BIN)/python bench/faults/soak.py $(ARGS)
-
-faults-archive-chaos: setup ## Kill the node that archives most 50 times under load, and check Postgres for gaps (ARGS="--kills 50"; 5 min)
-	$(BIN)/python bench/faults/clusters.py archive-chaos $(ARGS)
-
-faults-monitoring: setup ## Show the dashboard's first screen and the alerts in a real Prometheus: healthy, one node dead, all dead (8 min; ARGS=--quick)
-	$(BIN)/python bench/faults/clusters.py monitoring $(ARGS)
-
-faults-erasure: setup ## Erase a message on three nodes while Postgres is down, and search all routes, files and rows for its text (2 min)
-	TEST_EFFORT=1 $(WITH) postgres $(BIN)/python -m pytest tests/archive/test_erased_messages.py $(ARGS)

@@ -5,18 +5,20 @@ broken.
 """
 
 import asyncio
+import inspect
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import click
+from click.core import ParameterSource
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from support.archive.postgres import postgres_server
-from support.fault_runs import monitoring_run
 from support.fault_runs.archive_run import ArchiveRun
 from support.fault_runs.behind_run import BehindRun
 from support.fault_runs.chaos_run import ChaosRun
@@ -26,22 +28,46 @@ from support.fault_runs.machines import logs_on_error
 from support.machine.cgroups import NoCgroup
 from support.machine.netns import NEEDED, Hosts, can_make_hosts
 
-seed_option = click.option("--seed", default=1, help="Seed of the random choices.")
 main = click.Group(help=__doc__, context_settings={"show_default": True})
 
 
 @main.command()
 @click.argument("faults", nargs=-1)
-@click.option("--nodes", default=5, help="Number of nodes.")
-@click.option("--seconds", default=30.0, help="Seconds for each fault.")
-@click.option("--loopback", is_flag=True, help="Leave out network cuts and full disks.")
-@seed_option
-def chaos(faults: tuple[str, ...], nodes: int, seconds: float, loopback: bool, seed: int) -> None:
-    """Inject FAULTS (by default all) into a cluster under load, and check the result of every
-    operation.
+@click.option(
+    "--scenario",
+    type=click.Choice(["faults", "grow", "behind", "archive"]),
+    default="faults",
+    help="What happens to the cluster.",
+)
+@click.option("--nodes", default=5, help="faults: number of nodes.")
+@click.option("--seconds", default=30.0, help="faults: seconds for each fault.")
+@click.option("--loopback", is_flag=True, help="faults: leave out network cuts and full disks.")
+@click.option("--messages", default=500_000, help="behind: messages that the node misses.")
+@click.option("--kills", default=50, help="archive: number of kills.")
+@click.option("--tail-keep", type=int, help="archive: messages of a context that the nodes keep.")
+@click.option("--seed", default=1, help="Seed of the random choices.")
+@click.pass_context
+def chaos(context: click.Context, /, scenario: str, **options: Any) -> None:
+    """Put a cluster under load, and check the result of every operation.
 
-    Prints how often each fault was injected, the number of operations, and all violations.
+    \b
+    faults   injects FAULTS, by default all
+    grow     grows a development node to 3 and 5 nodes, and shrinks it to 3
+    behind   lets a node miss many writes, and catch up by snapshots
+    archive  kills the nodes that archive, and looks for gaps in Postgres
     """
+    run = SCENARIOS[scenario]
+    own = inspect.signature(run).parameters
+    for name in options.keys() - own.keys():
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"the scenario {scenario} does not take {name}; see --help")
+    run(**{name: options[name] for name in own})
+
+
+def inject_faults(
+    faults: tuple[str, ...], nodes: int, seconds: float, loopback: bool, seed: int
+) -> None:
+    """Prints how often each fault was injected, the number of operations, and all violations."""
 
     async def inject(folder: Path, hosts: Hosts | None) -> bool:
         run = ChaosRun(folder, nodes=nodes, seed=seed, hosts=hosts)
@@ -62,11 +88,7 @@ def chaos(faults: tuple[str, ...], nodes: int, seconds: float, loopback: bool, s
     sys.exit(not is_clean)
 
 
-@main.command()
-@click.option("--kills", default=50, help="Number of kills.")
-@click.option("--tail-keep", type=int, help="Keep only so many messages of a context on the nodes.")
-@seed_option
-def archive_chaos(kills: int, tail_keep: int | None, seed: int) -> None:
+def kill_archivers(kills: int, tail_keep: int | None, seed: int) -> None:
     """Repeatedly kill the node that leads most shards of a cluster with an archive, under load,
     while a checker looks for gaps in Postgres.
 
@@ -80,8 +102,6 @@ def archive_chaos(kills: int, tail_keep: int | None, seed: int) -> None:
     sys.exit(bool(report.violations))
 
 
-@main.command()
-@seed_option
 def grow(seed: int) -> None:
     """Grow a `contextstore dev` directory into a cluster under load, and shrink it again: 1 → 3 →
     5 → 3 nodes. Check the result of every operation.
@@ -99,8 +119,6 @@ def grow(seed: int) -> None:
     sys.exit(bool(report.violations))
 
 
-@main.command()
-@click.option("--messages", default=500_000, help="Messages written while the node is down.")
 def behind(messages: int) -> None:
     """Stop one of three nodes during many writes, and measure how it catches up by snapshots while
     writes continue."""
@@ -108,6 +126,14 @@ def behind(messages: int) -> None:
         report = asyncio.run(BehindRun(folder, messages=messages).fall_behind(click.echo))
     print(report)
     sys.exit(bool(report.differing or not report.snapshots))
+
+
+SCENARIOS: dict[str, Callable[..., None]] = {
+    "faults": inject_faults,
+    "grow": grow,
+    "behind": behind,
+    "archive": kill_archivers,
+}
 
 
 @main.command()
@@ -139,16 +165,6 @@ def largest(names: tuple[str, ...], nodes: int, limit: int, at_once: int) -> Non
             sys.exit(not asyncio.run(send(folder)))
     except NoCgroup as error:
         raise click.ClickException(f"This test {error}.") from None
-
-
-@main.command()
-@click.option("--quick", is_flag=True, help="Scrape each second, and fire alerts after 4 s.")
-def monitoring(quick: bool) -> None:
-    """Show the first screen of the dashboard and the firing alerts, from a real Prometheus that
-    scrapes two clusters: healthy, with one node dead, with all nodes dead, and after their
-    restart."""
-    with nodes_folder() as folder:
-        monitoring_run.run(folder, is_quick=quick, say=click.echo)
 
 
 @contextmanager

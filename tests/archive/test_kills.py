@@ -1,4 +1,4 @@
-"""A short run of `make faults NAME=archive-chaos`: nodes are killed while they archive."""
+"""A short run of the chaos scenario `archive`: nodes are killed while they archive."""
 
 import asyncio
 from pathlib import Path

@@ -82,9 +82,8 @@ class Screen:
             self.say(f"  Empty panels: {', '.join(self.shown.empty_panels()) or 'none'}")
 
 
-def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> None:
-    """Raises `AssertionError` for a state that does not come. Unless `is_quick`, all intervals and
-    the times of the alerts are the real ones."""
+def run(folder: Path, say: Callable[[str], None] = print) -> None:
+    """Raises `AssertionError` for a state that does not come."""
     with ExitStack() as stack:
         nodes = stack.enter_context(plain_cluster(folder))
         pod = stack.enter_context(running_node(folder / "pod", *SMALL))
@@ -93,7 +92,7 @@ def run(folder: Path, *, is_quick: bool, say: Callable[[str], None] = print) -> 
         pods.write_text(json.dumps([{"targets": [pod.url.split("//")[1]], "labels": labels}]))
         job, groups, board = _of_the_operator(pods)
         source = stack.enter_context(
-            prometheus(folder / "prometheus", ports, is_quick=is_quick, jobs=[job], groups=groups)
+            prometheus(folder / "prometheus", ports, jobs=[job], groups=groups)
         )
         first = Screen(Dashboard.of_job(source, JOB), say)
         second = Screen(Dashboard(board, source, {}), say)

@@ -81,12 +81,11 @@ def prometheus(
     folder: Path,
     ports: Sequence[int],
     *,
-    is_quick: bool = True,
     jobs: Sequence[dict[str, Any]] = (),
     groups: Sequence[dict[str, Any]] = (),
 ) -> Iterator[Prometheus]:
     """Run Prometheus with the documented configuration for nodes on these ports, and with further
-    scrape `jobs` and `groups` of rules. `is_quick` shortens the intervals and the alerts' times."""
+    scrape `jobs` and `groups` of rules. The intervals and the alerts' times are shortened."""
     path = program("prometheus")
     folder.mkdir()
     config = documented_config()
@@ -94,15 +93,13 @@ def prometheus(
         f"127.0.0.1:{one}" for one in ports
     ]
     config["scrape_configs"] += [dict(job) for job in jobs]
-    if is_quick:
-        config["global"] = {"evaluation_interval": f"{INTERVAL_S}s"}
-        for job in config["scrape_configs"]:
-            job["scrape_interval"] = f"{INTERVAL_S}s"
+    config["global"] = {"evaluation_interval": f"{INTERVAL_S}s"}
+    for job in config["scrape_configs"]:
+        job["scrape_interval"] = f"{INTERVAL_S}s"
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
     documented = yaml.safe_load(ALERTS.read_text("utf-8"))["groups"]
     text = yaml.safe_dump({"groups": [*documented, *groups]})
-    if is_quick:
-        text = re.sub(r"^( +for): \d+m$", rf"\1: {AFTER_S}s", text, flags=re.MULTILINE)
+    text = re.sub(r"^( +for): \d+m$", rf"\1: {AFTER_S}s", text, flags=re.MULTILINE)
     (folder / "alerts.yml").write_text(text)
     server = Prometheus(f"http://127.0.0.1:{free_port()}")
     with open(folder / "log", "w") as log:
