@@ -27,6 +27,8 @@ from support.fault_runs.linearizability import (
     check_linearizable,
 )
 
+pytestmark = pytest.mark.slow
+
 # --- registers --------------------------------------------------------------------------------
 
 GOOD_REGISTERS = {

@@ -8,7 +8,7 @@ import pytest
 
 from support.machine.netns import NEEDED, PREFIX, Hosts, can_make_hosts, ip, remove_leftovers
 
-pytestmark = pytest.mark.skipif(not can_make_hosts(), reason=NEEDED)
+pytestmark = [pytest.mark.skipif(not can_make_hosts(), reason=NEEDED), pytest.mark.slow]
 
 ROOT = Path(__file__).resolve().parents[2]
 LISTEN = """
@@ -90,7 +90,6 @@ def test_only_the_namespaces_of_dead_processes_are_removed() -> None:
         hosts.close()
 
 
-@pytest.mark.slow
 @pytest.mark.crash
 def test_s3_cuts_and_full_disks_break_no_promise() -> None:
     chaos = [sys.executable, str(ROOT / "bench" / "faults" / "clusters.py"), "chaos"]

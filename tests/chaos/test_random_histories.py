@@ -43,7 +43,7 @@ from support.fault_runs.linearizability import (
 )
 from support.machine.effort import examples, seeds
 
-pytestmark = pytest.mark.generated
+pytestmark = [pytest.mark.generated, pytest.mark.slow]
 
 # --- a log that is linearizable by construction -----------------------------------------------
 
@@ -249,7 +249,6 @@ def test_both_checkers_refuse_a_log_with_one_planted_fault(
     assert verdict.outcome is Outcome.NOT_OK
 
 
-@pytest.mark.slow
 def test_200_000_operations_are_checked_in_linear_time() -> None:
     """A quadratic checker would need hours, so the test would reach its time limit."""
     operations, history = simulated(1, 200_000, clients=64)
@@ -368,7 +367,6 @@ def test_check_linearizable_agrees_with_every_order_of_registers(seed: int) -> N
     assert min(verdicts.values()) > 500
 
 
-@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", seeds(10))
 def test_both_checkers_agree_with_every_order_of_a_log(seed: int) -> None:
@@ -386,7 +384,6 @@ def test_both_checkers_agree_with_every_order_of_a_log(seed: int) -> None:
     assert min(verdicts.values()) > 500
 
 
-@pytest.mark.slow
 def test_both_checkers_agree_on_logs_too_long_for_every_order() -> None:
     verdicts = {True: 0, False: 0}
     for number in range(700):

@@ -9,6 +9,8 @@ from formats.conversations import DIALECTS, Conversation, conversations, is_mode
 from formats.validators import FORMATS, problems
 from support.machine.effort import examples
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(examples(500))
 
 

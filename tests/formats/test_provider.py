@@ -9,7 +9,7 @@ import pytest
 
 from formats.provider import Provider, running
 
-pytestmark = pytest.mark.usefixtures("installed_validators")
+pytestmark = [pytest.mark.usefixtures("installed_validators"), pytest.mark.slow]
 
 FUNCTION = {"name": "weather", "arguments": "{}"}
 CALL = {"id": "c1", "type": "function", "function": FUNCTION}

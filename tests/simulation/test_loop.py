@@ -10,6 +10,8 @@ from context_node.transport.handshake import PeerIdentity
 from simulation.loop import Process, SimulatedLoop, run_simulated
 from simulation.network import Network, SimulatedTransport
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_dead_process_runs_nothing_not_even_its_finally() -> None:
     loop = SimulatedLoop(1)

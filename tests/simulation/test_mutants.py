@@ -6,6 +6,8 @@ import pytest
 from simulation.mutants import MUTANTS, Mutant
 from support.contexts.planted import edited, module_source
 
+pytestmark = pytest.mark.slow
+
 MUTANTS_MIN = 40
 
 
