@@ -1,7 +1,7 @@
 """Each make target that README names works in a new clone, with only its own set-up.
 
-`make test` is the exception: `.ci/run` begins with it. Of the others, all but `make run` are
-tested only by `.ci/run --install`.
+`make test` is the exception: `.ci/run` begins with it. The others are tested only by
+`.ci/run --install`.
 """
 
 import os
@@ -51,6 +51,7 @@ def test_every_target_of_readme_has_a_test() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_make_run_starts_a_node_that_keeps_its_data(clone: Path) -> None:
     make(clone, "run", "ARGS=--help")  # The build may take longer than a start is allowed to.
     for seq in (1, 2):

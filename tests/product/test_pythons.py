@@ -39,6 +39,7 @@ def test_files_formats_and_identifiers_work(python: Environment) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.install
 def test_w5_replicas_with_different_pythons_agree(python: Environment) -> None:
     assert python.run("-m", "support.contexts.digests").splitlines() == list(digests())
 

@@ -8,7 +8,7 @@ import pytest
 
 from support.machine.effort import EFFORT, USUAL
 
-DEADLINE_S = 1200 if EFFORT > USUAL else 60
+DEADLINE_S, LONG_DEADLINE_S = 60, 1200
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -18,8 +18,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     names = pyfuncitem._fixtureinfo.argnames
     arguments: dict[str, Any] = {name: pyfuncitem.funcargs[name] for name in names}
 
+    is_long = EFFORT > USUAL or pyfuncitem.get_closest_marker("slow")
+
     async def bounded() -> None:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(LONG_DEADLINE_S if is_long else DEADLINE_S):
             await pyfuncitem.obj(**arguments)
 
     # A fixture `runner` lets the tests of a module share an event loop, and so a server.
