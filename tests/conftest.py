@@ -53,11 +53,10 @@ def _short_collections() -> None:
     gc.freeze()
 
 
-@pytest.fixture(params=["uvloop", "asyncio"])
-def run(request: pytest.FixtureRequest) -> Run:
-    """Runs a test on uvloop and on asyncio's loop. At the end it closes the test's resources and
+@pytest.fixture
+def run() -> Run:
+    """Runs a test on uvloop, as a node runs. At the end it closes the test's resources and
     waits until no task is left."""
-    factory = uvloop.new_event_loop if request.param == "uvloop" else asyncio.new_event_loop
 
     def go(check: Callable[[AsyncExitStack], Coroutine[Any, Any, None]]) -> None:
         async def bounded() -> None:
@@ -68,7 +67,7 @@ def run(request: pytest.FixtureRequest) -> Run:
                     lambda: asyncio.all_tasks() == {asyncio.current_task()}, "all tasks to end"
                 )
 
-        with asyncio.Runner(loop_factory=factory) as runner:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(bounded())
 
     return go
