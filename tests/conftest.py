@@ -34,7 +34,14 @@ def pytest_report_header(config: pytest.Config) -> str:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Refuse two tests with one name: pytest-xdist would run only one of them."""
+    """Mark the further cases of `sampled` tests as slow. Refuse two tests with one name:
+    pytest-xdist would run only one of them."""
+    sampled: set[str] = set()
+    for item in items:
+        if item.get_closest_marker("sampled") and not item.get_closest_marker("slow"):
+            if (test := item.nodeid.partition("[")[0]) in sampled:
+                item.add_marker(pytest.mark.slow)
+            sampled.add(test)
     repeated = [name for name, count in Counter(item.nodeid for item in items).items() if count > 1]
     if repeated:
         raise pytest.UsageError(f"several tests have the name {repeated[0]}")

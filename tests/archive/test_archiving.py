@@ -175,6 +175,7 @@ def test_a_new_leader_continues_where_the_dead_one_stopped(dsn: str, tmp_path: P
         assert marks == [(f"talk-{number}", 20) for number in range(6)]
 
 
+@pytest.mark.slow
 def test_the_uri_appears_neither_in_the_log_nor_in_the_settings(
     own: PostgresServer, tmp_path: Path
 ) -> None:
@@ -189,6 +190,7 @@ def test_the_uri_appears_neither_in_the_log_nor_in_the_settings(
         assert "a password of a test" not in output
 
 
+@pytest.mark.slow
 def test_the_archive_has_what_a_sidebar_shows(dsn: str, tmp_path: Path) -> None:
     with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
         ask(node, "/contexts/talk", "PUT", {})

@@ -189,6 +189,7 @@ async def filled(node: ArchivedNode, count: int = 30) -> None:
     await node.life.flush_all()
 
 
+@pytest.mark.slow
 def test_without_postgres_only_reads_of_trimmed_messages_are_refused(
     own: PostgresServer, tmp_path: Path
 ) -> None:

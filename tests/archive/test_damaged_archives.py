@@ -244,6 +244,7 @@ def test_a_context_purged_during_a_read_of_the_archive_is_not_found(
     run(check())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["pin", "rebuild", "stream", "export"])
 def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
     dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -289,6 +290,7 @@ def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
     run(check())
 
 
+@pytest.mark.slow
 def test_purged_text_leaves_the_files_of_postgres_with_vacuum_full(
     dsn: str, tmp_path: Path
 ) -> None:

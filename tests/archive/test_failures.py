@@ -271,6 +271,7 @@ def test_a_changed_password_needs_no_restart(own: PostgresServer, tmp_path: Path
         )
 
 
+@pytest.mark.slow
 def test_a_permission_is_revoked_and_granted_again(own: PostgresServer, tmp_path: Path) -> None:
     """The permission to create a schema is not needed once the schema exists."""
     dsn = other_role(own)

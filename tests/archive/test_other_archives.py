@@ -63,6 +63,7 @@ async def copy_archive(source: str, target: str) -> None:
         await here.close()
 
 
+@pytest.mark.slow
 def test_everything_is_copied_again_into_an_empty_archive(
     dsn: str, other: str, tmp_path: Path
 ) -> None:
@@ -81,6 +82,7 @@ def test_everything_is_copied_again_into_an_empty_archive(
     run(check())
 
 
+@pytest.mark.slow
 def test_h6_a_node_that_trimmed_refuses_archives_without_the_trimmed_messages(
     dsn: str, other: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -134,6 +136,7 @@ def test_messages_that_a_backup_lacks_are_copied_again(dsn: str, tmp_path: Path)
     run(check())
 
 
+@pytest.mark.slow
 def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
     dsn: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -174,6 +177,7 @@ def test_h6_a_context_with_lost_messages_is_not_trimmed_and_others_continue(
     assert "lost trimmed messages of talk after seq 3" in caplog.text
 
 
+@pytest.mark.slow
 def test_h6_a_context_is_archived_again_once_its_lost_rows_are_restored(
     dsn: str, tmp_path: Path
 ) -> None:

@@ -47,6 +47,7 @@ async def kept_by_sessions(pooled: str) -> set[tuple[str, ...]]:
             await connection.close()
 
 
+@pytest.mark.slow
 def test_h6_writers_and_readers_of_trimmed_messages_share_a_few_sessions(
     pooled: str,
     dsn: str,

@@ -103,6 +103,7 @@ def test_each_error_has_a_cause_and_no_message_contains_the_password(dsn: str) -
     run(dsn, check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ended", "cause", "words"),
     [

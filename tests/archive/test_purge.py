@@ -38,6 +38,7 @@ async def fill(node: ArchivedNode) -> None:
     assert (await service.reads.page(name, 1, 20, False)).messages
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_unreachable", [False, True], ids=["at once", "postgres is down"])
 def test_a_purge_leaves_no_byte_of_the_context(
     own: PostgresServer, tmp_path: Path, is_unreachable: bool, caplog: pytest.LogCaptureFixture

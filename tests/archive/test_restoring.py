@@ -319,6 +319,7 @@ def test_a_restore_that_cannot_start_says_why(
         assert b"a%20password" not in done.stderr + done.stdout
 
 
+@pytest.mark.slow
 def test_an_empty_archive_restores_an_empty_cluster(
     dsn: str, node: RunningNode, tmp_path: Path
 ) -> None:

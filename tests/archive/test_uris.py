@@ -104,6 +104,7 @@ def test_hosts_with_an_unchecked_certificate_are_listed(
     assert unchecked_hosts(uri) == (hosts if "sslmode" in uri else [])
 
 
+@pytest.mark.slow
 def test_a_node_warns_once_about_an_unchecked_certificate(tmp_path: Path) -> None:
     # Names that end in .invalid do not exist.
     uri = "postgresql://user:secret@127.0.0.1:1,db.invalid:1/history?sslmode=require"

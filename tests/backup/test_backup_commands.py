@@ -88,6 +88,7 @@ def test_backups_to_a_folder_are_made_recorded_listed_verified_and_pruned(tmp_pa
     assert "No node responds" in backup(*create, code=1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("words", "advice"),
     [

@@ -89,6 +89,7 @@ async def flip_a_bit(destination: Destination, path: str, position: int = -1) ->
     await destination.put(path, bytes(data))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("retention", "kept"),
     [
@@ -149,6 +150,7 @@ async def test_two_clusters_with_one_destination_keep_their_own_backups(
     await other.stop()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hidden", ["a", "b", "c", "abc"])
 async def test_b2_prune_deletes_nothing_of_a_backup_that_listings_omit(
     node: NodeLife, hidden: str

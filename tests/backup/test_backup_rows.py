@@ -87,6 +87,7 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
     assert ClusterState.__struct_fields__ == ("nodes", "epoch", "factor", "level", "last_backup")
 
 
+@pytest.mark.sampled
 @pytest.mark.generated
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", SEEDS)
@@ -161,6 +162,7 @@ async def test_only_new_rows_are_read_and_sent(node: NodeLife) -> None:
     assert (await back_up(node, destination, is_full=True)).sent_bytes > 500_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_a_backup_that_failed_or_was_killed_is_continued(
     node: NodeLife, monkeypatch: pytest.MonkeyPatch, is_killed: bool

@@ -27,6 +27,7 @@ from support.nodes.running_nodes import NodeLife, append, life, list_ids, messag
 pytestmark = pytest.mark.generated
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(300))
 @given(logs(60))
 def test_the_rows_of_any_log_are_valid(log: list[Step]) -> None:

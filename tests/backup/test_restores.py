@@ -306,6 +306,7 @@ def test_times_and_incarnations_never_go_back(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_s2_a_part_is_limited_by_the_size_of_its_unpacked_messages(tmp_path: Path) -> None:
     async def check() -> None:
         async with pair(tmp_path, new=1) as both:

@@ -152,6 +152,7 @@ def test_joining_without_a_secret_fails_and_names_the_missing_flag(tmp_path: Pat
     assert b"--cluster-secret-file" in result.stderr
 
 
+@pytest.mark.slow
 def test_a_standalone_node_has_a_status_and_explains_how_to_start_a_cluster(tmp_path: Path) -> None:
     with running_node(tmp_path / "data", "--shards", "2") as node:
         code, text = status(node)

@@ -104,6 +104,7 @@ def test_h4_a_second_import_writes_nothing(node: RunningNode, tmp_path: Path) ->
     assert metric(node, "entries_applied_total") == before > 0
 
 
+@pytest.mark.slow
 def test_h4_an_import_continues_after_a_kill(node: RunningNode, tmp_path: Path) -> None:
     """H4."""
     given = [conversation(number, turns=40) for number in range(30)]
@@ -173,6 +174,7 @@ def test_invalid_lines_are_reported_and_the_others_imported(
     assert len(get(node, "/v1/contexts")["contexts"]) == 2, "no empty context is left"
 
 
+@pytest.mark.slow
 def test_the_export_of_a_chat_app_is_imported_and_another_file_is_not(
     node: RunningNode, tmp_path: Path
 ) -> None:
@@ -414,6 +416,7 @@ def test_an_interrupted_import_explains_how_to_continue(node: RunningNode, tmp_p
     assert b"Run the same command again" in errors and b"Traceback" not in errors
 
 
+@pytest.mark.slow
 def test_instructions_and_tools_are_imported_and_exported(
     node: RunningNode, tmp_path: Path
 ) -> None:

@@ -113,6 +113,7 @@ def test_the_key_of_a_secret_goes_to_no_other_machine(
         assert own_key(url) is None and own_tls(url) is None
 
 
+@pytest.mark.slow
 def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
     node: RunningNode, folder: Path, tmp_path: Path
 ) -> None:

@@ -45,6 +45,7 @@ def output(node: RunningNode, *arguments: str) -> str:
     return result.stdout.decode()
 
 
+@pytest.mark.slow
 def test_a_conversation_ends_with_its_usage(node: RunningNode) -> None:
     usage = {"model": "m", "input_tokens": 1200, "cache_read_tokens": 1000, "output_tokens": 5}
     for text in ("Yes.", "No."):
@@ -98,6 +99,7 @@ def test_a_missing_context_is_an_error_without_a_traceback(node: RunningNode) ->
     assert result.stderr.decode().startswith("Error: There is no context with this id")
 
 
+@pytest.mark.slow
 def test_tail_prints_what_grows_once(node: RunningNode) -> None:
     say(node, "Hello", context="live")
     shown: list[str] = []

@@ -18,6 +18,7 @@ from support.nodes.contextstore_process import RunningNode
 HELLO = {"role": "user", "content": "Hello."}
 
 
+@pytest.mark.slow
 async def test_calls_work_whatever_options_the_session_has(node: RunningNode) -> None:
     session = aiohttp.ClientSession(
         raise_for_status=True, auto_decompress=False, headers={"Via": "1.1 compresses"}

@@ -416,6 +416,7 @@ sys.exit(any([os.waitpid(process, 0)[1] for process in processes]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [LOOPS, FORKS])
 def test_a_store_may_be_shared_by_event_loops_and_forks(program: str, node: RunningNode) -> None:
     """Each has its own connections, and gets only its own responses."""

@@ -190,6 +190,7 @@ def test_an_ordinary_key_is_enough_to_pass_a_load_balancer(tmp_path: Path) -> No
         assert call(f"{node.url}/v1/shards")[0] == 401
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("there", ["a host that never responds", "another cluster"])
 def test_an_advertised_url_gets_only_a_probe_if_it_is(there: str, tmp_path: Path) -> None:
     traffic = Traffic()
@@ -206,6 +207,7 @@ def test_an_advertised_url_gets_only_a_probe_if_it_is(there: str, tmp_path: Path
             assert (probe.url.path, list(probe.headers)) == ("/health/live", ["host"])
 
 
+@pytest.mark.slow
 def test_a_node_without_a_cluster_is_not_asked_for_a_map(node: RunningNode) -> None:
     traffic = Traffic()
     with Store(node.url, http=traffic.http) as store:

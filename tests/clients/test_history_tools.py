@@ -27,6 +27,7 @@ def test_the_definitions_are_those_that_a_window_would_have(format: str) -> None
     assert history_tools(format) == written.get("toolConfig", written)["tools"]
 
 
+@pytest.mark.slow
 def test_a_search_leads_to_the_passage_of_a_long_result(filled: Context) -> None:
     _, line = filled.run_history_tool("search_history", '{"query": "evora"}').split("\n")
     assert line.startswith("#3 ") and "is in Évora" in line

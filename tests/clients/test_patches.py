@@ -57,6 +57,7 @@ def spoil(value: Any) -> None:
     value.clear()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", ["openai-responses", "anthropic", "gemini", "bedrock", "parts"])
 def test_w8_an_app_may_change_its_windows(
     format: str, node: RunningNode, chat: Context, whole: Store, wire: Wire
@@ -76,6 +77,7 @@ def test_w8_an_app_may_change_its_windows(
             spoil(own.window(format).body)
 
 
+@pytest.mark.slow
 def test_threads_share_a_cache_that_keeps_its_limit(
     node: RunningNode, chat: Context, whole: Store
 ) -> None:

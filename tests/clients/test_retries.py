@@ -124,6 +124,7 @@ def test_routes_without_a_method_are_retried_too(node: RunningNode) -> None:
             store.download("/v1/contexts/missing/export", b"".join)
 
 
+@pytest.mark.slow
 def test_calls_and_streams_outlast_a_restart(tmp_path: Path) -> None:
     port = str(free_port())
     seen: list[str] = []

@@ -41,6 +41,7 @@ def workers(urls: list[str]) -> Iterator[list[Store]]:
         yield [first, second]
 
 
+@pytest.mark.slow
 def test_w12_a_window_grows_back_after_a_smaller_model_has_read_it(workers: list[Store]) -> None:
     store, id = workers[0], next(IDS)
     store.context(id, model="gpt-5.2").append([QUESTION, ANSWER] * 60)

@@ -141,6 +141,7 @@ class Cancelling(httpx.AsyncHTTPTransport):
         return response
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("by_scope", [True, False], ids=["anyio", "asyncio"])
 @pytest.mark.parametrize("requests", range(1, 7))
 def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
@@ -256,6 +257,7 @@ RESPONSES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", RESPONSES)
 def test_the_whole_response_replaces_the_streamed_text(
     store: Store, chat: Context, format: str

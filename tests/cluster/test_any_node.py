@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy
 from context_node.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.replication.shards import shard_for
@@ -30,6 +32,7 @@ def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_h5_a_follower_that_is_slightly_behind_waits_instead_of_refusing(tmp_path: Path) -> None:
     """Under load, a follower learns the index that a read needs before it learns that the entries
     up to it are committed."""
@@ -108,6 +111,7 @@ def test_a_policy_reaches_the_shards_of_every_leader(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_purge_removes_the_bytes_from_the_files_of_every_node(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)

@@ -52,6 +52,7 @@ def test_w5_replicas_agree_after_any_entry_under_load(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_w5_a_comparison_finds_the_node_with_one_wrong_byte(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)

@@ -57,6 +57,7 @@ async def check_repaired(cluster: TestCluster, texts: list[str]) -> None:
     assert [name for name in files if "snapshot" not in Path(name).name] == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("count", [1, 2], ids=["the leader", "two of three"])
 def test_h7_a_scrub_finds_a_wrong_bit_and_the_cluster_repairs_it(
     count: int, tmp_path: Path
@@ -131,6 +132,7 @@ def test_h7_a_node_whose_log_has_lost_entries_does_not_vote(tmp_path: Path) -> N
     run(check())
 
 
+@pytest.mark.slow
 def test_a_replica_that_differs_is_stopped_and_the_runbook_replaces_it(tmp_path: Path) -> None:
     async def check() -> None:
         async with balanced_cluster(tmp_path, shards=1) as cluster:

@@ -53,6 +53,7 @@ def test_an_unknown_error_of_a_newer_version_becomes_a_known_one(
     assert error_response(caught.value).status == 503
 
 
+@pytest.mark.slow
 def test_a_write_to_a_starting_node_waits_until_it_can_be_forwarded(tmp_path: Path) -> None:
     """A node accepts clients before it is connected to the other nodes."""
 

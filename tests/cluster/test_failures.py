@@ -75,6 +75,7 @@ def test_s3_the_death_of_any_node_costs_no_data_and_no_availability(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_after_a_lost_quorum_reads_and_writes_are_refused(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -140,6 +141,7 @@ def test_a_node_that_is_far_behind_catches_up_by_snapshot(tmp_path: Path) -> Non
     run(check())
 
 
+@pytest.mark.slow
 def test_the_whole_cluster_restarts_with_all_data(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -157,6 +159,7 @@ def test_the_whole_cluster_restarts_with_all_data(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_s2_entries_kept_for_followers_never_fill_the_log(tmp_path: Path) -> None:
     """S2: a node keeps entries that followers may still need only within the limit of its log, so
     writes go on however large the entries are."""
@@ -261,6 +264,7 @@ class Received:
 VOTES = (MessageKind.REQUEST_VOTE, MessageKind.REQUEST_VOTE_RESPONSE)
 
 
+@pytest.mark.slow
 def test_p11_a_wiped_node_votes_only_with_its_new_replica_ids(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -323,6 +327,7 @@ def test_p11_a_wiped_node_votes_only_with_its_new_replica_ids(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_with_an_empty_disk_gets_a_new_number_and_new_replica_ids(tmp_path: Path) -> None:
     """I2: also if it has the same name."""
 

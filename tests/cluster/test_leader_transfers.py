@@ -232,6 +232,7 @@ def ignore_transfers(node: NodeLife) -> None:
     node.engine.receive = filtered  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["the node stops", "an administrator asks"])
 def test_p4_a_lost_transfer_is_tried_again(tmp_path: Path, reason: str) -> None:
     async def check() -> None:
@@ -252,6 +253,7 @@ def test_p4_a_lost_transfer_is_tried_again(tmp_path: Path, reason: str) -> None:
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("target", "attempts"), [("dead", 1), ("deaf", moves.TRANSFER_ASKS)])
 def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, attempts: int
@@ -289,6 +291,7 @@ def test_p4_a_shard_takes_writes_while_transfers_of_its_leadership_fail(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_transfer_fails_if_the_leader_stops_before_it_ends(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1).start(3)

@@ -42,6 +42,7 @@ def test_a_single_node_grows_into_a_cluster_for_ever(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_member_does_not_start_with_another_number_of_shards(tmp_path: Path) -> None:
     """Ids are hashed to shards. With another number of them the node would look for contexts in the
     wrong ones."""
@@ -166,6 +167,7 @@ def test_s3_moved_nodes_find_each_other_through_a_member_that_waits_to_join(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_member_without_replicas_restarts_as_the_same_member(tmp_path: Path) -> None:
     """This node started the cluster and has no `join`, and old state files are left on its disk.
     It neither starts another cluster nor refuses to start."""

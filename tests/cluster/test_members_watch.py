@@ -28,6 +28,7 @@ def shards(node: NodeLife) -> tuple[int, int, int]:
     return watch.count_unreachable(), watch.count_leaderless(), watch.count_under_replicated()
 
 
+@pytest.mark.slow
 def test_s3_dead_nodes_and_a_lost_volume_are_known_everywhere(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=2).start(3)
@@ -110,6 +111,7 @@ def test_an_interrupted_network_is_named_and_hides_no_node(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_wrong_clock_and_a_wrong_secret_are_named(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=2).start(3)
@@ -141,6 +143,7 @@ def test_a_wrong_clock_and_a_wrong_secret_are_named(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_that_cannot_start_tells_the_others_why(tmp_path: Path) -> None:
     """It takes no part in the cluster, so its reports cannot say it."""
 

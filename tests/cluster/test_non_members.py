@@ -55,6 +55,7 @@ async def claiming(
         await transport.close()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "claims", ["its own number", "an unknown number", "another's number", "no number"]
 )
@@ -111,6 +112,7 @@ def test_s5_a_removed_node_with_the_secret_is_refused(tmp_path: Path, claims: st
     run(check())
 
 
+@pytest.mark.slow
 def test_s4_a_restarted_member_learns_of_a_leader_that_joined_while_it_was_down(
     tmp_path: Path,
 ) -> None:
@@ -148,6 +150,7 @@ def test_s4_a_restarted_member_learns_of_a_leader_that_joined_while_it_was_down(
     run(check())
 
 
+@pytest.mark.slow
 def test_s3_a_member_that_knows_no_living_node_learns_of_them_through_join(tmp_path: Path) -> None:
     """Its vote is needed for a majority, so no leader can register it or send it the members."""
 

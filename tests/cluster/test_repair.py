@@ -3,6 +3,8 @@
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from context_node.admin import balancer
 from context_node.cluster.status import members_watch
 from context_node.health.conditions import NodeCondition
@@ -27,6 +29,7 @@ async def balanced_as(cluster: TestCluster, machines: str, repair_after_s: float
     await until(is_done)
 
 
+@pytest.mark.slow
 def test_a_majority_is_named_and_ended_and_a_lost_machine_is_replaced(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = TestCluster(tmp_path, shards=1)

@@ -78,6 +78,7 @@ SUMMARIES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("respond", "reason"), SUMMARIES.values(), ids=SUMMARIES)
 async def test_a_wrong_summary_changes_nothing_and_the_context_says_why(
     tmp_path: Path, respond: Responder, reason: str
@@ -125,6 +126,7 @@ WEBHOOKS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("respond", "reason"), WEBHOOKS.values(), ids=WEBHOOKS)
 async def test_a_wrong_replacement_changes_nothing_and_the_context_says_why(
     tmp_path: Path, respond: Responder, reason: str
@@ -175,6 +177,7 @@ async def test_an_endpoint_that_changes_its_mind_is_used_again(tmp_path: Path) -
         assert (await node.shown("c"))["compaction"]["failures"] == 0
 
 
+@pytest.mark.slow
 async def test_a_dead_endpoint_is_not_called_for_every_context(tmp_path: Path) -> None:
     async with compacting_node(tmp_path) as node:
         async with endpoint(silence) as dead:
@@ -195,6 +198,7 @@ async def test_a_dead_endpoint_is_not_called_for_every_context(tmp_path: Path) -
         assert (await node.window("c0"))["forced"]
 
 
+@pytest.mark.slow
 async def test_a_wrong_key_does_not_pause_others_with_the_same_endpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,6 +277,7 @@ async def test_appends_and_rewrites_during_a_run_are_kept(tmp_path: Path) -> Non
         assert (await node.summaries("b"))[0]["parts"][0]["text"] == "By hand."
 
 
+@pytest.mark.slow
 async def test_a_silent_endpoint_does_not_stop_the_others(tmp_path: Path) -> None:
     respond = json_responder(chat("They talked."))
     async with (

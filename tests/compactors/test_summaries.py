@@ -76,6 +76,7 @@ async def test_the_next_summary_contains_the_last_one(tmp_path: Path) -> None:
         assert "The first summary." in transcript
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_hidden", [False, True])
 async def test_turns_that_leave_while_a_summary_is_written_get_into_a_later_one(
     tmp_path: Path, is_hidden: bool
@@ -194,6 +195,7 @@ async def test_anthropics_api(tmp_path: Path, keys_dir: Path) -> None:
         assert asked.body["system"].startswith("Write a haiku.\n\nWrite at most ")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "content",
     [

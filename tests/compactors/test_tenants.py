@@ -30,6 +30,7 @@ async def fill(node: CompactingNode, context_id: str, word: str) -> None:
     await node.talk(context_id, 3, words=120, word=word)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("status", "chats"), [(400, 30), (413, 5), (422, 5)])
 async def test_refused_chats_back_off_alone(tmp_path: Path, status: int, chats: int) -> None:
     refusal = json_responder({"error": {"code": "content_policy"}}, status)
@@ -93,6 +94,7 @@ async def test_other_failures_pause_only_the_tenant_that_has_them(
         assert node.compactors.paused_count() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slots", "runs"), [(2, 1), (4, 3)])
 async def test_a_free_slot_goes_to_the_tenant_with_the_fewest_runs(
     tmp_path: Path, slots: int, runs: int

@@ -22,6 +22,7 @@ def body(window: Window, plan: Plan) -> bytes:
     return render_window(window_metadata(window, plan, version=1, last_seq=99), window.items)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(300), suppress_health_check=list(HealthCheck))
 @given(moves=logs(60), budget=st.integers(1, 1_500))

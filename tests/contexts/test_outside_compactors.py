@@ -89,6 +89,7 @@ GROWING_LIST = [
 """A log after which a rewrite adds a value to the list of identifiers."""
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(400), suppress_health_check=list(HealthCheck))
 @given(moves=logs(50))

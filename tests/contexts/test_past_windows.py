@@ -138,6 +138,7 @@ def test_an_open_message_of_a_result_without_a_call_enters_with_its_next_revisio
     assert compared(shard.past_window(3)) == compared(shard.window())
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(100))
 @given(

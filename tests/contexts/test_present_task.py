@@ -49,6 +49,7 @@ FOLLOW_UPS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", FOLLOW_UPS)
 def test_the_present_task_stays_and_an_old_one_only_with_its_answer(kind: str) -> None:
     chat = chat_of(2_000, *TWO_TASKS, *FOLLOW_UPS[kind], *steps(15), strategy="agent")

@@ -128,6 +128,7 @@ def test_w6_compaction_leaves_the_history_as_it_was() -> None:
             before = now
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", FORMATS)
 def test_w7_history_comes_back_as_the_sdk_wrote_it(format: str) -> None:
     for seed in range(examples(300)):

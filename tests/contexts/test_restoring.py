@@ -73,6 +73,7 @@ def without_key(step: Step) -> Step:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(400))
 @given(logs(40), logs(12), st.integers(0, 2**32))
@@ -103,6 +104,7 @@ def test_a_restored_shard_equals_the_old_one_and_behaves_like_it(
         assert shown(new, context_id) == shown(old, context_id)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(400))
 @given(logs(40), st.integers(0, 2**32))

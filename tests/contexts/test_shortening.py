@@ -116,6 +116,7 @@ TOO_LARGE: dict[str, list[Json]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", TOO_LARGE)
 def test_w1_what_is_too_large_is_shortened_and_evicts_nothing(kind: str) -> None:
     chat = chat_of(8_000, says("user", 100), says("assistant", 100), says("user", 100))
@@ -207,6 +208,7 @@ SHOTS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", SHOTS)
 def test_an_image_in_a_cut_text_stays_whole_or_leaves_whole(kind: str) -> None:
     chat = chat_of(8_000, says("user", 100), calls("a"), returns("a", SHOTS[kind]))

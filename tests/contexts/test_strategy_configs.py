@@ -127,6 +127,7 @@ class TestParsing:
         ]
     )
 
+    @pytest.mark.slow
     @given(
         name=st.sampled_from([*STRATEGY_NAMES, "summarize", "", "x"]),
         config=st.dictionaries(

@@ -96,6 +96,7 @@ def _long(strategy: str = "last_n", token_budget: int = 100_000) -> StoredShard:
 OPEN = Message("assistant", (("text", 5),), "open", open=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("first", "second", "rows"),
     [

@@ -125,6 +125,7 @@ async def test_an_upload_keeps_a_content_whose_last_message_goes(node: NodeLife)
     assert await readable(node.service, "b", photo) == [photo]
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_lives_have_the_files_of_a_simple_model(node: NodeLife, seed: int) -> None:

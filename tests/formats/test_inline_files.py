@@ -4,6 +4,7 @@ import base64
 import json
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -23,6 +24,7 @@ def spelled(content: bytes, is_url_safe: bool, is_padded: bool, line_break: str)
     return line_break.join(text[at : at + 76] for at in range(0, len(text), 76))
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     st.sampled_from([12_400, 49_148, 49_149, 49_150, 70_001]),

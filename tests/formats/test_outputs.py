@@ -139,6 +139,7 @@ def is_in_results(body: Any) -> bool:
     return isinstance(body, list) and any(map(is_in_results, body))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", OUTPUTS)
 @pytest.mark.parametrize("came_in", MODELS)
 def test_an_image_in_an_output_is_sent_and_counted_as_an_image(came_in: str, name: str) -> None:

@@ -30,6 +30,7 @@ def test_w7_windows_of_generated_conversations_are_accepted() -> None:
     assert set(validation.validated) == set(FORMATS)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_w7_windows_of_generated_conversations_keep_the_rules_that_no_package_checks() -> None:
     validation = ValidationRun(by_rules)
@@ -53,6 +54,7 @@ def read_after_erasures(seeds: range, validation: ValidationRun) -> None:
                 validation.add(chat.asked(format, model), (seed, seq))
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_w7_windows_keep_these_rules_after_erasures() -> None:
     validation = ValidationRun(by_rules)
@@ -113,6 +115,7 @@ def test_a_talk_shrinks_to_the_message_that_is_refused() -> None:
     assert list(smallest.messages) == [wanted]
 
 
+@pytest.mark.slow
 def test_a_window_can_be_read_again_from_its_origin() -> None:
     validation = ValidationRun(lambda windows: [["no"] for _ in windows])
     read_made_up(range(3), validation)

@@ -3,6 +3,7 @@ stay valid, and signed thinking stays where it was."""
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -55,6 +56,7 @@ def conversations(draw: st.DrawFn) -> list[dict[str, Any]]:
     return [{"seq": seq, **each} for seq, each in enumerate(messages, 1)]
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(conversations(), st.sampled_from(FORMATS), st.booleans())
 def test_a_growing_window_gives_a_growing_request(

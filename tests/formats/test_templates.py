@@ -201,6 +201,7 @@ def test_kimi_reads_its_own_long_call_id() -> None:
     assert made[1]["tool_calls"][0]["id"] == made[2]["tool_call_id"] == own
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(conversations(), st.sampled_from(MODELS))
 def test_speakers_take_turns_and_only_the_last_message_grows(

@@ -172,6 +172,7 @@ VALUES = st.recursive(
 OBJECTS = st.dictionaries(KEYS, VALUES, max_size=4)
 
 
+@pytest.mark.slow
 @example([{"name": "a", "namespace": ["b"]}])
 @given(st.lists(OBJECTS, max_size=2) | st.dictionaries(KEYS, OBJECTS, max_size=2))
 def test_any_tools_are_refused_or_can_be_counted_and_written(tools: Any) -> None:

@@ -3,6 +3,8 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, user
 from support.gateway.model_server import Model, end, text
@@ -66,6 +68,7 @@ def test_responses_at_the_same_time_both_stay(gateway: Gateway, model: Model, st
     assert "Slow" not in str([*store.context(name).history(branch="all")])
 
 
+@pytest.mark.slow
 def test_a_conversation_loses_nothing_that_parallel_requests_have_added(
     gateway: Gateway, model: Model
 ):

@@ -88,6 +88,7 @@ def test_a_caller_that_leaves_cancels_the_model(gateway: Gateway, model: Model, 
     wait_until(lambda: store.key().contexts == before, "the chain is purged")
 
 
+@pytest.mark.slow
 def test_a_server_that_stalls_or_is_gone_is_named(
     model: Model, node: RunningNode, keys: dict[str, str]
 ):
@@ -101,6 +102,7 @@ def test_a_server_that_stalls_or_is_gone_is_named(
         assert 'upstream_calls_total{outcome="failed"} 1' in one.http.get(f"{root}/metrics").text
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 def test_another_gateway_goes_on_after_one_is_killed(
     gateway: Gateway, model: Model, node: RunningNode, keys: dict[str, str], store: Store
@@ -118,6 +120,7 @@ def test_another_gateway_goes_on_after_one_is_killed(
     assert store.context(context_of(first)).info().last_seq == 6
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 def test_a_response_is_completed_only_when_a_node_has_it(model: Model, tmp_path: Path):
     port, go = ("--port", str(free_port())), threading.Event()
@@ -139,6 +142,7 @@ def test_a_response_is_completed_only_when_a_node_has_it(model: Model, tmp_path:
     ]
 
 
+@pytest.mark.slow
 def test_dev_runs_a_gateway_that_ends_with_it(model: Model, tmp_path: Path):
     words = [
         "dev",
@@ -209,6 +213,7 @@ def test_a_window_has_its_own_instructions_if_another_gateway_writes_after_its_s
     assert asyncio.run(read()).messages[0]["content"] == "Mine" and not others
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("said", "theirs"),
     [

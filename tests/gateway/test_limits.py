@@ -31,6 +31,7 @@ def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gatewa
     assert cached / sum(usage["input_tokens"] for usage in usages) > 0.75
 
 
+@pytest.mark.slow
 def test_a_limit_is_learned_from_one_refusal(node: RunningNode, keys: dict[str, str]):
     with running_model(2_000, lists_limit=False) as model:
         with running_gateway(node.url, model.url, key=keys["acme"]) as gateway:
@@ -42,6 +43,7 @@ def test_a_limit_is_learned_from_one_refusal(node: RunningNode, keys: dict[str, 
         assert model.refusals == 1, "the context has kept the budget"
 
 
+@pytest.mark.slow
 def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
     last = chat(gateway, 30)[-1]
     assert "Question 0:" not in str(model.said())
@@ -64,6 +66,7 @@ def test_w12_a_turn_with_less_room_does_not_shrink_the_later_ones(gateway: Gatew
     assert "Question 0:" in str(model.said())
 
 
+@pytest.mark.slow
 def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(
     node: RunningNode, keys: dict[str, str]
 ):
@@ -84,6 +87,7 @@ def test_a_question_is_never_cut(gateway: Gateway, model: Model, store: bool):
     assert not model.requests
 
 
+@pytest.mark.slow
 def test_a_history_that_is_not_stored_is_refused_only_once(gateway: Gateway, model: Model):
     history = []
     for number in range(60):
@@ -99,6 +103,7 @@ def test_tools_take_no_room_from_a_model_that_gets_none(gateway: Gateway, model:
     assert gateway.post("Hi", model="phi-4", tools=tools, tool_choice="required").status_code == 400
 
 
+@pytest.mark.slow
 def test_the_answer_has_room(gateway: Gateway, model: Model):
     last = chat(gateway, 30, max_output_tokens=100_000)[-1]
     assert last["usage"]["input_tokens"] + model.requests[-1]["max_tokens"] <= 4_100

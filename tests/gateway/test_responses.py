@@ -50,6 +50,7 @@ def test_a_chain_has_its_history_but_only_the_newest_instructions(gateway: Gatew
     assert gateway.http.get(f"/responses/{second['id']}").json() == second
 
 
+@pytest.mark.slow
 def test_parallel_children_on_two_gateways_each_get_their_own_input(
     gateway: Gateway, model: Model, node: RunningNode, keys: dict[str, str]
 ):
@@ -113,6 +114,7 @@ def test_the_model_gets_a_history_as_it_was_changed(gateway: Gateway, model: Mod
     assert [said for _, said in model.said()] == expected
 
 
+@pytest.mark.slow
 def test_a_history_of_more_than_one_batch_is_stored_whole(
     gateway: Gateway, model: Model, store: Store
 ):
@@ -221,6 +223,7 @@ def test_a_compaction_item_stands_for_its_history(gateway: Gateway, model: Model
     assert [said for _, said in model.said()] == ["One", "Re: One", "Two", "Re: Two", "Three"]
 
 
+@pytest.mark.slow
 def test_the_store_erases_and_recalls_these_chats(
     model: Model, node: RunningNode, keys: dict[str, str], store: Store
 ):

@@ -70,6 +70,7 @@ def with_part(text: bytes) -> bytes:
     return b'{"message":{"role":"user","parts":[{"type":"x","v":' + text + b"}]}}"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("data", "field"),
     [
@@ -273,6 +274,7 @@ async def test_a_body_above_the_limit_is_not_read_completely() -> None:
         assert (await api.raw(endless)).startswith(b"HTTP/1.1 413 ")
 
 
+@pytest.mark.slow
 async def test_the_limit_applies_to_the_decompressed_size(node: Shared) -> None:
     bomb = gzip.compress(b" " * 50_000_000)
     assert len(bomb) < 100_000

@@ -54,6 +54,7 @@ async def restarted(folder: Path, format: str) -> AsyncIterator[tuple[Served, Js
         yield node, held
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", formats.FORMATS)
 async def test_a_client_that_has_the_window_does_not_make_the_node_write_it_again(
     format: str, tmp_path: Path

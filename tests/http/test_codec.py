@@ -33,6 +33,7 @@ def depth(value: Any) -> int:
     return 0
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @settings(max_examples=examples(1_000))
 @given(values, st.booleans())

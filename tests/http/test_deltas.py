@@ -150,6 +150,7 @@ class Twins:
         return messages, {each: row.digest[:16] for each, row in rows.items()}
 
 
+@pytest.mark.slow
 async def test_h1_a_life_with_deltas_equals_one_with_whole_saves(tmp_path: Path) -> None:
     async with running(tmp_path) as (api, replica):
         for seed in range(max(len(FORMS), examples(150))):

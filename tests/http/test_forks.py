@@ -164,6 +164,7 @@ async def test_a_fork_has_no_thinking_from_before_the_instructions_of_its_policy
         assert (request, signed(request)) == (await for_claude(one, "c1"), [])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("body", [{}, {"seq": 12}, {"seq": 11}], ids=str)
 @pytest.mark.parametrize("open_seq", [2, 11, 12])
 async def test_a_message_whose_writer_has_died_does_not_end_a_fork(

@@ -22,6 +22,7 @@ TEXT = {"type": "text", "text": "Done."}
 LISTS = {"openai-responses": "input", "gemini": "contents"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", [each for each in FORMATS if each != "parts"])
 async def test_w7_a_window_is_read_in_each_format(format: str, tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
@@ -114,6 +115,7 @@ EXAMPLES: dict[str, list[dict[str, Any]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", EXAMPLES)
 @pytest.mark.parametrize("is_named", [True, False])
 async def test_w7_what_came_in_a_format_comes_back_equal(

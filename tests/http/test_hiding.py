@@ -35,6 +35,7 @@ async def summarize(one: Served, first: int, last: int, text: str) -> None:
     await one.ask("POST", f"{CHAT}/compact", body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [

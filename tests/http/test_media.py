@@ -127,6 +127,7 @@ async def read(api: Api, path: str) -> Any:
     return response.json
 
 
+@pytest.mark.slow
 async def test_the_files_of_every_sdk_are_counted_and_sent_as_if_they_were_inline(
     tmp_path: Path,
 ) -> None:

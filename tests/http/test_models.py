@@ -31,6 +31,7 @@ async def appended(api: Api, query: str = "") -> dict[str, Any]:
     return result
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("model", "tokenizer", "budget"),
     [
@@ -137,6 +138,7 @@ async def reported(api: Api, usage: dict[str, Any], **fields: Any) -> dict[str, 
     return context
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "usage",
     [
@@ -276,6 +278,7 @@ async def test_the_usage_of_appended_answers_calibrates(tmp_path: Path, factor: 
         assert sum(each["token_count"] for each in fitted["messages"]) <= 1_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("model", "factor", "writer", "usage"),
     [

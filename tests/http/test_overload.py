@@ -103,6 +103,7 @@ async def test_streams_hold_no_memory_while_they_wait() -> None:
             stream.close()
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_disconnected_once_others_need_its_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -102,6 +102,7 @@ async def test_w7_every_format_has_the_block_as_a_users_text() -> None:
         assert [each["role"] for each in gemma] == ["user", "assistant"] * (len(gemma) // 2)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("recall", "query", "text", "expected"),
     [

@@ -79,6 +79,7 @@ async def test_a_quote_names_its_chat_its_date_and_its_speaker(tmp_path: Path) -
         assert (await chats.window("new")).count(SECRET) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("source", "asker"),
     [
@@ -207,6 +208,7 @@ LOSSES = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("loss", LOSSES, ids=str)
 async def test_h8_quotes_and_notes_leave_with_their_source(tmp_path: Path, loss: Any) -> None:
     async with served(tmp_path) as chats:

@@ -47,6 +47,7 @@ async def replace(one: Served, first: int, last: int, text: str, name: str = "c"
     await one.ask("POST", f"/contexts/{name}/compact", body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("before", "during"), [(15, 0), (50, 0), (15, 40), (50, 25)])
 @pytest.mark.parametrize(
     ("usual", "other"),
@@ -153,6 +154,7 @@ async def test_w9_w12_a_branch_and_a_fork_of_the_small_time_are_filled_too(tmp_p
         assert (await window(one, LARGE, fork))["messages"] == expected
 
 
+@pytest.mark.slow
 async def test_w12_a_refill_reads_a_bounded_part_of_a_long_history_and_keeps_the_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

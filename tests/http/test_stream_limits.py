@@ -91,6 +91,7 @@ async def test_s2_a_ticket_and_a_key_get_429_above_their_streams(tmp_path: Path)
             response.close()
 
 
+@pytest.mark.slow
 async def test_streams_take_turns_in_a_small_budget_and_get_whole_messages(tmp_path: Path) -> None:
     limits, message = AdmissionLimits(in_flight_bytes_max=2 * MIB), photo(MIB)
     async with node_api(
@@ -112,6 +113,7 @@ async def test_streams_take_turns_in_a_small_budget_and_get_whole_messages(tmp_p
         await asyncio.gather(*[socket.close() for socket in sockets])
 
 
+@pytest.mark.slow
 async def test_an_erasure_in_the_middle_of_an_event_never_completes_it(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api, stalled_stream(api) as response:
         assert held_bytes(api) < 2 * MIB
@@ -123,6 +125,7 @@ async def test_an_erasure_in_the_middle_of_an_event_never_completes_it(tmp_path:
         await until(lambda: held_bytes(api) == 0, "the memory to be released")
 
 
+@pytest.mark.slow
 async def test_a_stalled_client_is_disconnected_when_its_keys_streams_wait(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api, stalled_stream(api):
         environment = api.server.environment
@@ -135,6 +138,7 @@ async def test_a_stalled_client_is_disconnected_when_its_keys_streams_wait(tmp_p
             assert (await socket.receive_json())["event"] == "context"
 
 
+@pytest.mark.slow
 async def test_an_export_counts_the_files_that_it_reads_ahead(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api:
         await append(api, photo(12 * MIB))
@@ -144,6 +148,7 @@ async def test_an_export_counts_the_files_that_it_reads_ahead(tmp_path: Path) ->
         await until(lambda: held_bytes(api) == 0, "the memory to be released")
 
 
+@pytest.mark.slow
 async def test_an_export_that_is_not_read_does_not_hold_up_the_next_for_ever(
     tmp_path: Path,
 ) -> None:
@@ -194,6 +199,7 @@ async def test_s1_streams_that_send_files_share_the_slices_of_one_client() -> No
     assert by_turn.total() == 60 and max(by_turn.values()) == 1
 
 
+@pytest.mark.slow
 async def test_an_open_message_counts_and_comes_whole_if_it_does_not_fit(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api:
         text = "word " * 180_000

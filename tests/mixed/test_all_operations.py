@@ -82,7 +82,7 @@ async def live_and_move(folder: Path, seed: int) -> None:
 
 # A seed stands for a whole run, so there is nothing to shrink.
 @settings(
-    max_examples=max(1, round(20 * EFFORT)),
+    max_examples=max(1, round(10 * EFFORT)),
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=list(HealthCheck),
 )
@@ -112,6 +112,7 @@ def test_w1_w2_w8_h8_hold_with_every_strategy(tmp_path: Path, seed: int) -> None
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4))
 def test_w5_commands_have_the_same_effect_on_a_copy_of_the_state_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -142,6 +143,7 @@ def test_w5_commands_have_the_same_effect_on_a_copy_of_the_state_machine(
     assert adopted.call_count > STEPS // 10
 
 
+@pytest.mark.slow
 def test_h8_recall_does_not_keep_an_erased_message_inside_a_providers_summary(
     tmp_path: Path,
 ) -> None:

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from context_operator.resources import names
@@ -34,6 +35,7 @@ def health(operator: Operator, kind: str, name: str) -> str:
     return subprocess.check_output(["lua5.1", "-"], input=program, text=True)
 
 
+@pytest.mark.slow
 def test_a_cluster_is_healthy_only_with_its_present_spec(run: Run) -> None:
     async def check(operator: Operator) -> None:
         seen = []

@@ -290,6 +290,7 @@ def test_a_saved_key_waits_a_while_for_its_secret_in_a_cluster_with_new_credenti
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", ["other key", "new resource", "other owner", "claims the owner"])
 def test_a_secret_alone_makes_no_key_valid(run: Run, case: str) -> None:
     async def check(operator: Operator) -> None:

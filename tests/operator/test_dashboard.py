@@ -137,6 +137,7 @@ def test_monitors_take_the_users_labels_and_interval_and_keep_ours() -> None:
         assert "record" in rule or wanted.items() <= rule["labels"].items()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("schedule", "age_s"),
     [

@@ -125,6 +125,7 @@ def test_a_deleted_service_returns_with_the_next_reconcile(run: Run) -> None:
 # --- majorities -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_pods_are_drained_even_if_their_statefulset_was_deleted(
     run: Run,
 ) -> None:
@@ -140,6 +141,7 @@ def test_pods_are_drained_even_if_their_statefulset_was_deleted(
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("problem", ["paused", "bad keys", "refused service"])
 def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problems(
     run: Run, problem: str
@@ -182,6 +184,7 @@ def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problem
     run(check)
 
 
+@pytest.mark.slow
 def test_a_second_replacement_of_a_volume_waits_for_the_first(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -264,6 +267,7 @@ def test_a_cluster_that_does_not_fit_can_be_reduced_before_it_has_started(run: R
     run(check)
 
 
+@pytest.mark.slow
 def test_scaling_up_without_enough_machines_can_be_undone(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.cluster.fails = lambda ordinal, _spec: UNSCHEDULABLE if ordinal == 4 else None

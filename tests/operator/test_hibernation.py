@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from support.kubernetes import emulated_kubernetes
 from support.kubernetes.emulated_jobs import backup_states, request_backup
 from support.kubernetes.operator_runner import Operator, Run
@@ -56,6 +58,7 @@ def test_a_cluster_stops_and_returns_without_a_warning(run: Run, monkeypatch: An
     run(check)
 
 
+@pytest.mark.slow
 def test_the_same_pods_return_before_changes_of_the_meantime_are_made(run: Run) -> None:
     async def check(operator: Operator) -> None:
         for replicas in (5, 4):  # leaves a volume without a pod

@@ -130,6 +130,7 @@ def test_an_unreliable_api_server_only_delays_the_operator(run: Run, every: int)
     run(check)
 
 
+@pytest.mark.slow
 def test_nothing_is_changed_while_no_node_responds(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=5)
@@ -450,6 +451,7 @@ def test_a_policy_gets_its_key_only_from_a_secret_that_allows_it(run: Run) -> No
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["demo-compactor-keys", "pg", "s3"])
 def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
     """kubelet updates mounted files when an annotation of the pod changes, otherwise up to two

@@ -12,6 +12,7 @@ def voters(operator: Operator) -> set[int]:
     return {sum(replicas.values()) for shard, (_, replicas) in shards.items() if shard != SYSTEM}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [(1, 3, 2), pytest.param((5, 1), marks=pytest.mark.slow)])
 def test_a_cluster_keeps_the_nodes_that_its_factor_needs(run: Run, sizes: tuple[int, ...]) -> None:
     async def check(operator: Operator) -> None:

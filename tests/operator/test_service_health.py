@@ -134,6 +134,7 @@ def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("service", ["files", "embeddings", "summaries"])
 def test_each_service_has_a_condition_and_events_and_the_bucket_degrades_the_cluster(
     run: Run, service: str
@@ -217,6 +218,7 @@ def test_sizes_and_ages_are_short() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_gateway_is_deployed_reported_and_removed(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

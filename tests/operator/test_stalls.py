@@ -166,6 +166,7 @@ def test_no_pod_restarts_for_a_template_that_was_not_accepted(
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", ["Pod", pytest.param("PersistentVolumeClaim", marks=pytest.mark.slow)]
 )

@@ -105,6 +105,7 @@ def test_ready_means_that_every_pod_runs_the_change(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_each_state_has_one_event_and_a_wish_no_warning(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)

@@ -208,6 +208,7 @@ def test_no_other_choice_of_nodes_is_better_than_spread(
     assert cost(spread(demands, zones, machines)) == min(map(cost, every))
 
 
+@pytest.mark.slow
 def test_planning_for_thirty_nodes_finishes() -> None:
     zoned = [NodeInfo(number, "abc"[number % 3]) for number in range(1, 31)]
     it = Cluster(

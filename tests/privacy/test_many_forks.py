@@ -79,6 +79,7 @@ async def test_h8_an_erasure_says_if_its_list_of_forks_is_incomplete(
         assert all(each["erased"] for each in await history(one.node.service, "chat"))
 
 
+@pytest.mark.slow
 async def test_s1_a_log_with_many_erasures_is_applied_in_bounded_memory_and_turns(
     tmp_path: Path,
 ) -> None:

@@ -64,6 +64,7 @@ def test_every_example_of_the_api_pages_works(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "chat-2.jsonl").read_text().splitlines()[0])["id"] == "m-1"
 
 
+@pytest.mark.slow
 def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path: Path) -> None:
     start = [
         block for block in blocks(page("using/quickstart.md"), "sh") if block.startswith("curl")
@@ -92,6 +93,7 @@ def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:
         run_examples(blocks(page("using/policies.md"), "sh"), node, tmp_path)
 
 
+@pytest.mark.slow
 def test_the_examples_of_the_agents_page_work(tmp_path: Path) -> None:
     with running_node(tmp_path / "data", "--shards", "2") as node:
         output = run_examples(blocks(page("using/agents.md"), "sh"), node, tmp_path)

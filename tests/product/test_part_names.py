@@ -53,6 +53,7 @@ def sdk_names(source: str, names: set[str]) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_no_other_file_names_a_part_of_an_sdk(names: set[str]) -> None:
     found = {
         name: spelled

@@ -46,6 +46,7 @@ def test_another_seed_gives_another_trace() -> None:
     assert len({story(seed) for seed in range(8)}) > 3
 
 
+@pytest.mark.slow
 def test_the_trace_does_not_depend_on_the_process() -> None:
     """Addresses, hash seeds and the randomness of the system have no influence."""
     here = Path(__file__).resolve().parent

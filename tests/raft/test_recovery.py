@@ -172,6 +172,7 @@ def test_arbitrary_bytes_are_refused_as_a_record(noise: bytes) -> None:
         pass
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5), max_size=6))
 def test_records_contain_exactly_the_proposals(batches: list[list[bytes]]) -> None:
     records = make_records(*batches)

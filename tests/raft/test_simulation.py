@@ -8,6 +8,7 @@ from support.raft.raft_faults import FaultRun
 from support.raft.raft_simulation import Broken
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(40))
 def test_a_fault_run_breaks_no_invariant_and_all_replicas_agree_after_it(seed: int) -> None:
     faults = FaultRun(seed, voters=1 + seed % 4)

@@ -42,6 +42,7 @@ class Databases:
         return self
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("busy", [2, 5, 32])
 @pytest.mark.parametrize("phase", [0.0, 0.4, 0.99])
 def test_equally_busy_databases_take_turns(busy: int, phase: float) -> None:
@@ -84,6 +85,7 @@ def test_the_limit_grows_with_the_databases() -> None:
     assert wal_limit([0], BYTES_MAX) == BYTES_MAX
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(
     st.lists(st.integers(0, 3_000), min_size=1, max_size=40),

@@ -1,6 +1,7 @@
 """Flushes are spread evenly: no shard waits too long, and shards that became busy together take
 turns."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -92,6 +93,7 @@ def test_a_pause_earns_no_turns() -> None:
     assert one.due([(5_000.0, 5), (5_000.0, 5)], 5_003.0) == [0]
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(rates=st.lists(st.floats(0, 500_000), min_size=1, max_size=40), rounds=st.integers(1, 150))
 def test_no_change_waits_longer_than_its_limit(rates: list[float], rounds: int) -> None:

@@ -150,6 +150,7 @@ def test_s2_writes_are_refused_while_the_disk_is_too_slow(tmp_path: Path) -> Non
     run(check())
 
 
+@pytest.mark.slow
 def test_the_wal_of_a_state_database_stays_bounded(
     tmp_path: Path,
 ) -> None:
@@ -177,6 +178,7 @@ def test_the_wal_of_a_state_database_stays_bounded(
     run(check())
 
 
+@pytest.mark.slow
 def test_the_least_recently_used_contexts_are_dropped_from_memory(tmp_path: Path) -> None:
     async def check() -> None:
         limits = MaintenanceLimits(dirty_age_s_max=0.0, hot_bytes_max=400_000, interval_s=1e6)

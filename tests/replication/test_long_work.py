@@ -24,6 +24,7 @@ COUNT = 2 * LONG_ITEMS
 STEP = {"message": {"role": "user", "content": "word " * 30_000}}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [
@@ -113,6 +114,7 @@ async def test_s1_a_write_waits_for_one_long_command_and_not_for_all(tmp_path: P
         await asyncio.gather(*pins)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_compared", [False, True], ids=["flush", "comparison"])
 @pytest.mark.parametrize(
     "hay", [["hay " * 20_000], ["hay " * 2_000], ["hay"] * 256], ids=["large", "many", "parts"]
@@ -155,6 +157,7 @@ async def test_s1_no_turn_of_the_event_loop_hashes_the_words_of_a_large_batch(
         assert [hit["seq"] for hit in found["results"]] == [2]
 
 
+@pytest.mark.slow
 async def test_s1_a_window_of_few_large_messages_is_rebuilt_in_a_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,6 +179,7 @@ async def test_s1_a_window_of_few_large_messages_is_rebuilt_in_a_thread(
     assert threads and threading.main_thread() not in threads
 
 
+@pytest.mark.slow
 async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path) -> None:
     texts, tape = [f"{number} " + "hay " * 100_000 for number in range(4)], EntryTape()
     with tape.running():
@@ -191,6 +195,7 @@ async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path
     assert len(tape.entries[0][max(tape.entries[0])][3]) < 1_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shards", [1, 4])
 async def test_s1_no_turn_of_the_event_loop_applies_two_large_batches(
     tmp_path: Path, shards: int

@@ -164,6 +164,7 @@ def test_a_defect_stops_only_its_replica(
     )
 
 
+@pytest.mark.slow
 def test_a_defect_in_a_tick_stops_only_its_replica(
     tmp_path: Path,
 ) -> None:
@@ -186,6 +187,7 @@ def test_a_defect_in_a_tick_stops_only_its_replica(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_quiesced_group_elects_a_leader_after_a_defect_of_its_own(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=SHARDS).start(3)
@@ -203,6 +205,7 @@ def test_a_quiesced_group_elects_a_leader_after_a_defect_of_its_own(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_a_stopped_quiesced_group_does_not_keep_others_from_waking(
     tmp_path: Path,
 ) -> None:
@@ -223,6 +226,7 @@ def test_a_stopped_quiesced_group_does_not_keep_others_from_waking(
     run(check())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "call",
     ["transfer_leader", "propose_conf_change", "report_snapshot", "compact", "clear_snapshot"],

@@ -204,6 +204,7 @@ async def test_above_the_limits_the_newest_contexts_and_messages_are_searched(
         assert sorted(await seqs(node.service, "b", "rare common")) == [1, 6, 7, 8, 9, 10]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["erasure", "purge", "erasure while the index is off"])
 @pytest.mark.parametrize("later", [1, 200], ids=["recent", "in a block"])
 async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str, later: int) -> None:
@@ -249,6 +250,7 @@ async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -
         assert (len(whole.results), whole.complete) == (2, True)
 
 
+@pytest.mark.slow
 async def test_after_random_writes_a_search_finds_what_a_scan_finds_also_after_a_restore(
     tmp_path: Path,
 ) -> None:

@@ -182,6 +182,7 @@ def test_of_uploads_that_do_not_fit_together_some_complete_and_the_others_write_
     run(check())
 
 
+@pytest.mark.slow
 def test_an_upload_needs_room_on_most_nodes_of_its_shard(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=1, disk_reserve_bytes=GIB).start(3)

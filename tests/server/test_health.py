@@ -66,6 +66,7 @@ def test_a_nearly_full_disk_takes_only_reads_and_deletions_until_there_is_space(
     run(check())
 
 
+@pytest.mark.slow
 def test_one_full_disk_moves_leaderships_and_two_stop_writes(tmp_path: Path) -> None:
     """S2, S3: a shard takes writes while a majority of its nodes has space. Reads always work."""
 

@@ -115,6 +115,7 @@ def test_w5_all_reads_are_the_same_after_a_replay_of_the_log(tmp_path: Path) -> 
     run(check())
 
 
+@pytest.mark.slow
 def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path) -> None:
     """W5: later appends have the same effect on an evicted context as on one that stayed in
     memory."""

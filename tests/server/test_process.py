@@ -55,6 +55,7 @@ def test_the_banner_of_dev_counts_the_contexts(tmp_path: Path) -> None:
         assert "1 context\n" in "".join(node.said)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_the_node_with_exit_code_0_and_without_a_loss(
     tmp_path: Path, number: signal.Signals
@@ -94,6 +95,7 @@ def test_s4_a_draining_node_fails_readiness_and_still_serves(tmp_path: Path) -> 
         assert node.process.poll() is None
 
 
+@pytest.mark.slow
 def test_a_second_signal_exits_at_once(tmp_path: Path) -> None:
     with running_node(tmp_path, "--drain-s", "60", command="serve") as node:
         node.send(signal.SIGTERM)
@@ -101,6 +103,7 @@ def test_a_second_signal_exits_at_once(tmp_path: Path) -> None:
         assert node.stop(signal.SIGTERM) == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 def test_an_open_stream_does_not_delay_a_stop(tmp_path: Path) -> None:
     with running_node(tmp_path) as node:
         append(node)
@@ -115,6 +118,7 @@ def test_an_open_stream_does_not_delay_a_stop(tmp_path: Path) -> None:
         connection.close()
 
 
+@pytest.mark.slow
 def test_serve_logs_json_events(tmp_path: Path) -> None:
     with running_node(tmp_path, "--drain-s", "0", command="serve") as node:
         assert node.stop() == 0
@@ -196,6 +200,7 @@ def test_s5_a_public_address_without_keys_is_refused(tmp_path: Path) -> None:
     assert "API key" in said and "--open" in said
 
 
+@pytest.mark.slow
 def test_s5_requests_need_a_key_of_the_key_file_that_is_not_revoked(tmp_path: Path) -> None:
     file = str(tmp_path / "keys.jsonl")
     key = (
@@ -237,6 +242,7 @@ def test_an_invalid_key_file_keeps_the_last_valid_keys(tmp_path: Path) -> None:
         assert call(f"{node.url}/v1/contexts", key=key)[0] == 200
 
 
+@pytest.mark.slow
 def test_metrics_cover_the_http_api_and_the_engine(tmp_path: Path) -> None:
     with running_node(tmp_path) as node:
         append(node)
@@ -248,6 +254,7 @@ def test_metrics_cover_the_http_api_and_the_engine(tmp_path: Path) -> None:
     assert any(name.startswith("contextstore_http_requests_total{") for name in values)
 
 
+@pytest.mark.slow
 def test_s4_a_stopping_node_finishes_its_current_requests(tmp_path: Path) -> None:
     """S4: no response is cut off, and every acknowledged append is there after the restart."""
     broken: list[BaseException] = []

@@ -81,6 +81,7 @@ def model_list(views: list[ContextView], asked: dict[str, Any]) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -> None:
     async def check() -> None:
         rng = random.Random(0)
@@ -296,6 +297,7 @@ def test_s1_a_list_reads_few_contexts_with_many_fields_in_one_turn(
     assert reads.total() == 100 and max(reads.values()) == positions.READS_PER_SLICE
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_flushed", [False, True])
 @pytest.mark.parametrize("order", ["id", "-updated_at", "-last_message_at", "search"])
 def test_h5_writes_between_two_slices_neither_hide_a_match_nor_add_another_users(

@@ -73,6 +73,7 @@ async def ask(node: NodeLife, query: Query) -> Page:
     return await node.service.reads.page("c", at, limit, descending)
 
 
+@pytest.mark.slow
 @settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     stored=st.integers(0, 20),

@@ -54,6 +54,7 @@ async def collected(chunks: AsyncIterator[bytes]) -> bytes:
     return b"".join([chunk async for chunk in chunks])
 
 
+@pytest.mark.slow
 def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -214,6 +215,7 @@ def test_a_node_without_the_shard_exports_the_same_bytes(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_without_the_system_group_serves_policies(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -229,6 +231,7 @@ def test_a_node_without_the_system_group_serves_policies(tmp_path: Path) -> None
     run(check())
 
 
+@pytest.mark.slow
 def test_a_slow_stream_on_another_node_ends_with_the_active_branch(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)

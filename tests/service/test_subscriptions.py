@@ -39,6 +39,7 @@ def shape(frames: list[Frame]) -> list[str | int]:
     return [frame.event if frame.seq is None else frame.seq for frame in frames]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stored", [False, True])
 @pytest.mark.parametrize("cursor", [0, 1, 249, 250, -1])
 def test_a_subscription_returns_replay_then_state_then_live_messages(
@@ -260,6 +261,7 @@ def test_many_compactions_do_not_displace_a_tombstone(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_subscription_holds_few_large_messages_in_memory(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
@@ -283,6 +285,7 @@ def test_a_subscription_holds_few_large_messages_in_memory(tmp_path: Path) -> No
     run(check())
 
 
+@pytest.mark.slow
 def test_h2_subscriptions_under_load_get_every_message_once(tmp_path: Path) -> None:
     """H2: with concurrent writers, consumers that reconnect, flushes, evictions and truncation."""
 

@@ -122,6 +122,7 @@ def test_a_removed_replica_waits_for_a_node_that_starts_over() -> None:
     run_story(story, 1)
 
 
+@pytest.mark.slow
 def test_groups_find_a_leader_after_a_lost_disk_and_a_power_cut_of_all_others() -> None:
     """A configuration counts once it is applied. A quiet group may never have written the commit
     index of its newest configuration. Its members would then restart with the configuration before

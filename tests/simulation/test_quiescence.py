@@ -70,6 +70,7 @@ def test_an_idle_cluster_sends_only_heartbeats_and_reports() -> None:
     run_story(story)
 
 
+@pytest.mark.slow
 def test_a_write_costs_four_raft_messages_and_no_report() -> None:
     async def story(world: World, _validator: Validator, _faults: Faults) -> None:
         await write(world, 5)
@@ -160,6 +161,7 @@ def test_h8_followers_apply_an_erasure_without_waiting_for_a_tick(
     run_story(story)
 
 
+@pytest.mark.slow
 def test_s3_a_quiesced_group_replaces_a_silent_leader_as_soon_as_a_busy_one() -> None:
     async def story(world: World, _validator: Validator, _faults: Faults) -> None:
         await until_quiesced(world)

@@ -36,6 +36,7 @@ def fill(store: StateStore) -> StateStore:
     return store
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["bit", "zeros", "another page", "cut"])
 def test_damage_to_any_page_is_never_read_and_a_scrub_finds_it(kind: str, tmp_path: Path) -> None:
     fill(open_state(tmp_path)).close()
@@ -102,6 +103,7 @@ def test_a_wal_that_loses_any_synced_commit_is_corrupt_but_a_torn_one_is_not(
                     assert len(again.recover()[1].records) == 2
 
 
+@pytest.mark.slow
 def test_an_interrupted_checkpoint_without_its_wal_gives_no_mixed_state() -> None:
     """Pages that are overwritten in place have valid checksums before and after."""
     newer = [(seq, body.upper()) for seq, body in BODIES]

@@ -65,6 +65,7 @@ def expected(request: ListContexts) -> list[Position]:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "asked",
     [

@@ -90,6 +90,7 @@ def recovered_after_power_cut(disk: PowerCutDisk, rng: random.Random) -> View:
     return found
 
 
+@pytest.mark.sampled
 @pytest.mark.generated
 @pytest.mark.parametrize("chunk", seeds(30))
 def test_p1_every_committed_batch_outlives_a_power_cut(chunk: int) -> None:
@@ -104,6 +105,7 @@ def test_p1_every_committed_batch_outlives_a_power_cut(chunk: int) -> None:
         assert found in (committed, attempted), f"seed {seed}"
 
 
+@pytest.mark.slow
 def test_without_syncs_the_same_run_loses_committed_batches() -> None:
     """The harness can detect losses: with synchronous=OFF most runs lose batches or cannot
     start."""

@@ -72,6 +72,7 @@ def test_without_the_search_index_messages_take_at_most_1_2_times_their_size(
     assert stored_per_byte(tmp_path, texts, 100, has_index=False) <= 1.2
 
 
+@pytest.mark.slow
 def test_with_the_search_index_messages_take_at_most_2_4_times_their_size(tmp_path: Path) -> None:
     """Words are as frequent as in a language (Zipf's law). Real conversations take less: they
     compress better, and have fewer different words."""

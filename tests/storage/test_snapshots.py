@@ -60,6 +60,7 @@ def received(node: Node, snapshot: Snapshot, seed: int = 1) -> IncomingSnapshot:
     return incoming
 
 
+@pytest.mark.slow
 def test_p6_a_shard_moves_to_a_fresh_node_by_snapshots(tmp_path: Path) -> None:
     """P6, W5: every installed shard has the same digest, returns the same bytes and accepts
     writes."""
@@ -143,6 +144,7 @@ def test_a_snapshot_under_load_is_the_state_at_its_index(tmp_path: Path) -> None
     run(check())
 
 
+@pytest.mark.slow
 def test_data_replaced_by_a_snapshot_is_vacuumed(tmp_path: Path) -> None:
     """The snapshot may contain a purge that this node never applies."""
 

@@ -48,6 +48,7 @@ def test_a_new_database_has_applied_nothing(store: StateStore) -> None:
     assert store.list_contexts(limit=10) == []
 
 
+@pytest.mark.slow
 def test_flushed_changes_are_found_before_and_after_a_restart(tmp_path: Path) -> None:
     """Compares random flushes with plain dictionaries and reopens the database now and then."""
     rng = random.Random(11)
@@ -173,6 +174,7 @@ def test_a_checkpoint_blocked_by_a_reader_is_not_complete(
     reader.close()
 
 
+@pytest.mark.slow
 def test_reads_and_flushes_continue_during_checkpoints(tmp_path: Path) -> None:
     """Two connections commit and checkpoint at the same time. Nothing is lost, and neither
     fails."""

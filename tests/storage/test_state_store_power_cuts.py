@@ -91,6 +91,7 @@ def test_h3_after_a_power_cut_the_state_matches_its_applied_index(chunk: int) ->
             each.close()
 
 
+@pytest.mark.slow
 def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
     """The harness can detect losses: the same run with synchronous=OFF must fail."""
     broken = 0
@@ -107,6 +108,7 @@ def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
     assert broken >= 5
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_p10_a_failed_sync_makes_the_checkpoint_fail_and_poisons_the_store() -> None:
     """P10: the fsync is never retried. The next start rewrites the WAL, so a later power cut loses

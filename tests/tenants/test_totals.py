@@ -25,6 +25,7 @@ def counted(node: NodeLife, prefix: str) -> Totals:
     return sum((Totals(1, each.meta.last_seq, each.size_bytes) for each in found), Totals())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_totals_are_exact_through_flushes_purges_and_crashes(
     tmp_path: Path, seed: int

@@ -65,6 +65,7 @@ def test_a_request_waits_for_room_but_not_for_ever(monkeypatch: pytest.MonkeyPat
     assert vocabularies.size_bytes == 70 * MIB
 
 
+@pytest.mark.slow
 def test_nothing_keeps_a_dropped_encoding_and_it_counts_alike_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -76,6 +76,7 @@ def test_long_text_with_words_costs_the_same_as_in_tiktoken(name: str, words: li
     assert count_text(name, text) == whole(name, text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", VOCABULARIES)
 def test_long_compact_json_costs_the_same_as_in_tiktoken(name: str) -> None:
     text = compact(

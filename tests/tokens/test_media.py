@@ -355,6 +355,7 @@ FIELDS = [
 ]
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(MEDIA_TYPES)), st.dictionaries(st.sampled_from(FIELDS), JSON))
 def test_s1_no_media_part_makes_counting_fail(part_type: str, fields: dict[str, object]) -> None:
     """S1: the HTTP layer does not check media, so their fields may have any value."""

@@ -31,6 +31,7 @@ EXACT = {
 BY_TEXT = pytest.mark.parametrize("name", TEXTS)
 
 
+@pytest.mark.sampled
 @BY_TEXT
 @pytest.mark.parametrize("family", EXACT)
 def test_counts_equal_those_of_the_original_tokenizer(family: str, name: str) -> None:

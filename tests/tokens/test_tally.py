@@ -31,6 +31,7 @@ PIECES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "tokenizer", tokens.TOKENIZERS if EFFORT >= 1 else ["o200k_base", "other-estimate"]
 )

@@ -28,6 +28,7 @@ from support.nodes.peers import (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("at", [0, 2, 3, 4, 19, 20, 21, 25])
 def test_a_corrupted_frame_is_never_delivered(run: Run, at: int) -> None:
     async def check(stack: AsyncExitStack) -> None:

@@ -129,6 +129,7 @@ def test_a_listener_that_is_not_a_node_is_unavailable(run: Run, greeting: bytes,
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("at", [*range(7), 20, 100])
 @pytest.mark.parametrize("way", ["forth", "back"])
 def test_a_corrupted_handshake_fails(run: Run, way: str, at: int) -> None:

@@ -18,6 +18,7 @@ from support.nodes.peers import (
 )
 
 
+@pytest.mark.slow
 def test_messages_arrive_complete_and_in_order(run: Run) -> None:
     async def check(stack: AsyncExitStack) -> None:
         one, two = await pair(stack)
@@ -46,6 +47,7 @@ def test_the_messages_of_one_turn_are_sent_in_one_write(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_control_messages_overtake_waiting_bulk_messages(run: Run) -> None:
     async def check(stack: AsyncExitStack) -> None:
         one, two, proxy = await pair_through_proxy(stack)
