@@ -34,6 +34,7 @@ POLICIES = (
     {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
     {"strategy": "skip_parts"},
+    {"strategy": "last_n", "config": {"clear_tool_results": True, "clear_media": True}},
 )
 WORKERS: tuple[Message, ...] = (
     {"model": "gpt-5.2", "budget": 4_000, "instructions": "Answer in English."},

@@ -39,8 +39,8 @@ class SummarizedChats(Chats):
 
     async def begin(self, seed: int, **settings: Any) -> None:
         configs = {
-            "summarize": {"endpoint": self._url, "model": "small"},
-            "webhook": {"url": self._url},
+            "summarize": {"endpoint": self._url, "model": "small", "clear_tool_results": True},
+            "webhook": {"url": self._url, "clear_media": True},
         }
         for name, config in configs.items():
             policy = {"strategy": name, "config": {**config, "runs_per_hour": 10_000}}
