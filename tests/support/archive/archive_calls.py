@@ -8,10 +8,10 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
+from support.api.cluster_calls import call, download
 from support.archive import archive_rows
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call, download
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 QUICK = ("--archive-flush-s", "0.05")
 

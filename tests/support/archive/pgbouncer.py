@@ -14,8 +14,8 @@ from pathlib import Path
 
 from support.archive.postgres import NOBODY, PASSWORD, USER, PostgresServer
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
 
 SETTINGS = """
 [databases]

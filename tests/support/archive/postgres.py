@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
 
 USER, PASSWORD = "contextstore", "a password of a test"
 NOBODY = 65534

@@ -1,7 +1,6 @@
 """A node with its compactors behind an HTTP server, in the test's process."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -11,12 +10,8 @@ from typing import Any
 from context_node.compactors.runner import Compactors
 from context_node.config.settings import CompactorOptions
 from context_node.server.node import Node
-from support.nodes.http_api import Api, http_api
-from support.nodes.running_nodes import NodeLife, life
-
-
-def now_ms() -> int:
-    return time.time_ns() // 10**6
+from support.api.http_api import Api
+from support.nodes.in_process import NodeLife, http_api, now_ms, running
 
 
 @dataclass
@@ -95,14 +90,13 @@ async def compacting_node(
     tenant_of: Callable[[str], str] = lambda _: "",
 ) -> AsyncIterator[CompactingNode]:
     """Run a node until the test ends. A fatal error of the node fails the test."""
-    node = life(data_dir, compactors=CompactorOptions(keys_dir, backoff_s=backoff_s))
-    node.clock = now_ms
-    await node.start()
-    try:
-        async with compacting(node, tenant_of) as compactors, http_api(node.service) as api:
-            yield CompactingNode(api, node.node, compactors)
-    finally:
-        await node.stop()
+    options = CompactorOptions(keys_dir, backoff_s=backoff_s)
+    async with (
+        running(data_dir, now_ms, compactors=options) as node,
+        compacting(node, tenant_of) as compactors,
+        http_api(node.service) as api,
+    ):
+        yield CompactingNode(api, node.node, compactors)
 
 
 @asynccontextmanager

@@ -7,10 +7,10 @@ from typing import Any
 
 from context_node.archive.rows import verified
 from context_node.contexts.shard.context import read_unsealed
+from support.api.cluster_calls import download, send
 from support.archive.archive_calls import query
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import download, send
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 QUICK = ("--archive-flush-s", "0.05", "--shards", "4", "--drain-s", "0")
 TALKS = Path(__file__).resolve().parents[3] / "bench" / "sample_conversations.jsonl"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from context_node.storage.disk import DiskAccess, Space
-from support.nodes.running_nodes import NodeLife
+from support.nodes.in_process import NodeLife
 
 
 class FilledDisk(DiskAccess):

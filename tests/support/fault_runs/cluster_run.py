@@ -28,7 +28,7 @@ from support.fault_runs.histories import (
 )
 from support.fault_runs.machines import SHARDS, Machine
 from support.machine.netns import Hosts
-from support.nodes.clusters import free_port
+from support.machine.ports import free_port
 
 CONTEXTS = 12
 CLIENTS = 12

@@ -23,9 +23,10 @@ from context_node.contexts.api.requests import ReadWindow
 from context_node.placement.planner import MOVES_MAX
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import CORRUPT, StorageCorrupt
+from support.api.service_calls import append, everything, history, message_texts
 from support.disks.damage import KINDS, damage
 from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import NodeLife, append, everything, history, life, message_texts
+from support.nodes.in_process import NodeLife, life
 
 OPTIONS: dict[str, Any] = {
     "shards": 2,

@@ -21,8 +21,8 @@ from typing import Any
 
 import aiohttp
 
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import COMMAND, clean_environment
+from support.machine.ports import free_port
+from support.nodes.processes import COMMAND, clean_environment
 
 CLIENTS = 8
 CONTEXTS_PER_CLIENT = 3

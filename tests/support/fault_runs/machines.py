@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from support.machine.netns import Hosts
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import clean_environment
+from support.machine.ports import free_port
+from support.nodes.processes import clean_environment
 
 SECRET = "a secret of the nodes of a chaos run"
 TICK_S = 0.1

@@ -14,12 +14,11 @@ from typing import Any
 
 from context_operator.resources import dashboard, monitors
 from context_operator.resources.spec import parse_cluster
+from support.api.cluster_calls import call
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import run_command, running_node
-from support.nodes.grafana import GREY, Dashboard, Tile
-from support.nodes.plain_cluster import SMALL, plain_cluster
-from support.nodes.prometheus import SYMPTOMS, Prometheus, prometheus
+from support.monitoring.grafana import GREY, Dashboard, Tile
+from support.monitoring.prometheus import SYMPTOMS, Prometheus, prometheus
+from support.nodes.processes import SMALL, plain_cluster, run_command, running_node
 
 CONTEXTS, MESSAGES_EACH, BUDGET = 20, 30, 200
 JOB, POD_JOB = "contextstore", "apps/demo"

@@ -4,9 +4,9 @@ import asyncio
 import json
 import os
 
+from support.clients.typescript_client import CLIENT
 from support.fault_runs.chaos_run import ChaosRun
 from support.fault_runs.histories import Rule, Violation
-from support.nodes.typescript_client import CLIENT
 
 
 class TypescriptRun(ChaosRun):

@@ -11,7 +11,7 @@ import httpx
 
 from support.gateway.model_server import KEY, Json
 from support.machine.waiting import wait_until
-from support.nodes.contextstore_process import COMMAND, RunningNode, running_process
+from support.nodes.processes import COMMAND, RunningNode, running_process
 
 
 @dataclass

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from support.machine.project_tools import tool
-from support.nodes.contextstore_process import clean_environment
+from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
 SOURCES = ("clients/python", "gateway", "node", "operator", "tests")

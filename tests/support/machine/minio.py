@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
 
 ACCESS_KEY, SECRET_KEY = "contextstore", "a-secret-of-a-test"
 BUCKET = "backups"

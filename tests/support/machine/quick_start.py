@@ -17,9 +17,9 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import clean_environment, running_node
+from support.nodes.processes import clean_environment, running_node
 
 ROOT = Path(__file__).resolve().parents[3]
 QUICK_START = "docs/using/quickstart.md"

@@ -5,7 +5,6 @@ A node keeps its data directory and its peer port over restarts, except after `w
 
 import asyncio
 import itertools
-import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -18,21 +17,12 @@ from context_node.contexts.api.requests import Append
 from context_node.health.cluster_view import ClusterView
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.cluster_parts import ClusterParts
-from support.nodes.running_nodes import NodeLife, life, message
+from support.api.service_calls import message
+from support.machine.ports import free_port
+from support.nodes.in_process import NodeLife, life
 
 SECRET = "a secret of all nodes of the test"
 DEADLINE_S = 30.0
-
-
-def free_port() -> int:
-    """A port for a server that starts soon. A closed connection keeps the port in TIME_WAIT, so for
-    a minute the kernel gives it to no other test; a server that sets SO_REUSEADDR can bind it."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = listener.getsockname()
-        with socket.create_connection(address):
-            listener.accept()[0].close()  # The end that closes first enters TIME_WAIT.
-    port: int = address[1]
-    return port
 
 
 async def until(condition: Callable[[], Awaitable[Any]], deadline_s: float = DEADLINE_S) -> Any:

@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from context_node.security.api_keys import create_key, list_keys, write_keys
 from context_node.security.key_format import Scope
 from support.machine.waiting import wait_until
-from support.nodes.contextstore_process import RunningNode
-from support.nodes.three_processes import three_nodes
+from support.nodes.processes import RunningNode, three_nodes
 
 
 @dataclass

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from support.api.cluster_calls import call
+from support.files.stored_files import content
 from support.machine.waiting import wait_until
 from support.media import b64
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import RunningNode, running_node
-from support.nodes.stored_files import content
+from support.nodes.processes import RunningNode, running_node
 
 
 def with_image(photo: bytes, **fields: object) -> dict[str, object]:

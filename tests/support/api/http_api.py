@@ -1,4 +1,4 @@
-"""An HTTP server on a real socket, and a client that sends exactly what a test gives it.
+"""A client that sends an HTTP server exactly what a test gives it.
 
 The client does not normalise paths, and does not raise for error statuses. `raw` sends bytes
 unchanged.
@@ -7,19 +7,15 @@ unchanged.
 import asyncio
 import io
 import re
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any
 
 import aiohttp
 import msgspec
 from yarl import URL
 
-from context_node.http.app import build_app
-from context_node.http.server import HttpServer, serve
-from context_node.service.service import Service
-from support.nodes.controlled_service import ControlledService
+from context_node.http.server import HttpServer
 
 RAW_TIMEOUT_S = 5.0
 BYTES_SENT_AT_ONCE = 1 << 20
@@ -132,20 +128,18 @@ def has_responses(received: bytes, responses: int) -> bool:
     return True
 
 
-@asynccontextmanager
-async def http_api(
-    service: Service | ControlledService | None = None, **options: Any
-) -> AsyncIterator[Api]:
-    """Run a server for `service` on a free port; by default for that of a new node. It needs no key
-    unless `keyring` is given."""
-    options.setdefault("open_mode", "keyring" not in options)
-    service = service or ControlledService()
-    async with service.running() if isinstance(service, ControlledService) else nullcontext():
-        app = build_app(cast(Service, service), version="0.0.0", **options)
-        server = await serve(app, "127.0.0.1", 0)
-        session = aiohttp.ClientSession(auto_decompress=False)
-        try:
-            yield Api(server, session)
-        finally:
-            await session.close()
-            await server.stop()
+def text(words: str, role: str = "user", **fields: Any) -> dict[str, Any]:
+    """A message with one text part."""
+    return {"role": role, "parts": [{"type": "text", "text": words}], **fields}
+
+
+async def appended(api: Api, context_id: str, count: int) -> None:
+    """Append `count` short messages to a context, which may be new."""
+    for start in range(0, count, 100):
+        batch = [
+            text(f"message {number}") for number in range(start + 1, min(count, start + 100) + 1)
+        ]
+        response = await api.call(
+            "POST", f"/v1/contexts/{context_id}/messages?create=true", {"messages": batch}
+        )
+        assert response.status == 201, response.body

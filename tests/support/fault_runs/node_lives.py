@@ -40,9 +40,10 @@ from context_node.server.options import NodeOptions
 from context_node.service.service import Service
 from context_node.storage.errors import StorageError
 from context_node.storage.sqlite import Synchronous
+from support.api.service_calls import history, message
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.machine.virtual_time import InlineWorker, UnsyncedWorker, run_virtually
-from support.nodes.running_nodes import Clock, NodeLife, history, message
+from support.nodes.in_process import Clock, NodeLife
 from support.raft.entry_tape import EntryTape
 
 CLIENTS = 4

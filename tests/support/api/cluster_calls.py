@@ -1,12 +1,10 @@
-"""HTTP calls to nodes that run as processes, and flags for a small and fast cluster."""
+"""HTTP calls to nodes that run as processes."""
 
 import json
 import ssl
 import urllib.error
 import urllib.request
 from typing import Any
-
-FAST = ("--constant=cluster.raft_tick_s=0.05", "--shards", "4", "--drain-s", "0")
 
 
 def call(

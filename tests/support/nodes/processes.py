@@ -1,24 +1,29 @@
-"""Runs the command `contextstore` in processes: nodes, and commands that end by themselves."""
+"""Runs the command `contextstore` in processes: nodes, clusters, and commands that end."""
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO
+from typing import IO, Any
 
+from support.api.cluster_calls import call
+from support.machine.forked_commands import ForkedCommand
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.forked_commands import ForkedCommand
 
 COMMAND = (sys.executable, "-m", "context_node")
 START_DEADLINE_S = 60.0
 STOP_DEADLINE_S = 60.0
+SMALL = ("--shards", "4", "--drain-s", "0")
+FAST = ("--constant=cluster.raft_tick_s=0.05", *SMALL)
 
 
 OF_MAKE = frozenset({"ARGS", "MAKEFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "MFLAGS"})
@@ -188,3 +193,131 @@ def _followed(
 def collect(stream: IO[str], lines: list[str]) -> None:
     for line in stream:
         lines.append(line)
+
+
+class PlainNode:
+    """A node of a cluster that keeps its ports when it starts again. `log` is the file with the
+    lines of its present run."""
+
+    def __init__(
+        self,
+        folder: Path,
+        name: str,
+        join: str,
+        flags: Sequence[str],
+        *,
+        fresh: bool,
+        environment: Mapping[str, str],
+    ) -> None:
+        self.name = name
+        self.port = free_port()
+        self.peer_port = free_port()
+        self.data = folder / name
+        self.log = folder / f"{name}.log"
+        self.flags = (
+            *("--cluster-secret-file", str(folder / "secret"), "--node-name", name),
+            *("--port", str(self.port), "--peer-port", str(self.peer_port)),
+            *(("--join", join) if join else ()),
+            *flags,
+        )
+        self._fresh, self._environment = fresh, environment
+        self._life = ExitStack()
+        self._process: RunningNode | None = None
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+    @property
+    def process(self) -> RunningNode:
+        assert self._process is not None
+        return self._process
+
+    def begin(self, *more: str) -> "PlainNode":
+        """Start the process, without waiting until it is ready."""
+        words = (*self.flags, *more)
+        run = running_node(
+            self.data, *words, command="serve", ready=False, fresh=self._fresh, **self._environment
+        )
+        self._process = self._life.enter_context(run)
+        return self
+
+    def start(self, *more: str) -> None:
+        """Start the process and wait until it is ready."""
+        self.begin(*more).process.wait_ready()
+
+    def stop(self) -> None:
+        """Stop the process in order."""
+        assert self.process.stop() == 0
+        self._life.close()
+
+    def kill(self) -> None:
+        """Kill the process. Does nothing if it has ended."""
+        if self._process is not None and self.process.process.poll() is None:
+            self.process.send(signal.SIGKILL)
+        self._life.close()
+
+    def restart(self, *more: str) -> None:
+        """Stop the process in order and start it again."""
+        self.stop()
+        self.start(*more)
+
+    def wipe(self) -> None:
+        """Empty the data directory of a stopped node."""
+        for path in self.data.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+    def status(self, *options: str) -> "subprocess.CompletedProcess[bytes]":
+        """Run `contextstore cluster status` against this node."""
+        return run_command("cluster", "status", "--url", self.url, *options)
+
+
+@contextmanager
+def plain_cluster(
+    folder: Path,
+    *flags: str,
+    key: str = "",
+    trust: str = "",
+    own: Callable[[str], Sequence[str]] = lambda name: (),
+    fresh: bool = True,
+    **environment: str,
+) -> Iterator[list[PlainNode]]:
+    """Start three nodes, or those of an earlier call again. All shards are fully replicated when
+    the block starts. At its end the nodes are killed. `key` is an admin key, if they need one,
+    and `trust` their CA certificate. `own` gives further flags by a node's name."""
+    if not (folder / "secret").exists():
+        assert run_command("cluster", "init", str(folder / "secret")).returncode == 0
+    nodes: list[PlainNode] = []
+    with ExitStack() as stack:
+        for name in ("n1", "n2", "n3"):
+            join = f"127.0.0.1:{nodes[0].peer_port}" if nodes else ""
+            words = (*SMALL, *flags, *own(name))
+            node = PlainNode(folder, name, join, words, fresh=fresh, environment=environment)
+            nodes.append(node)
+            stack.callback(node.kill)
+            # New nodes join in order, so that n2 gets the number 2. Old ones need each other.
+            node.begin() if node.data.exists() else node.start()
+        for node in nodes:
+            node.process.wait_ready()
+        wait_until(
+            lambda: is_replicated(nodes[1].process, key, trust),
+            "every shard to have three voters",
+            START_DEADLINE_S,
+            every_s=0.02,
+        )
+        yield nodes
+
+
+@contextmanager
+def three_nodes(folder: Path, *flags: str, **options: Any) -> Iterator[list[RunningNode]]:
+    """The processes of a `plain_cluster` that starts and elects quickly."""
+    with plain_cluster(folder, *FAST, *flags, fresh=False, **options) as nodes:
+        yield [node.process for node in nodes]
+
+
+def is_replicated(node: RunningNode, key: str = "", trust: str = "") -> bool:
+    view = call(f"{node.url}/v1/cluster", trust=trust, key=key)[1]
+    return bool(
+        view["shards_healthy"] == 4
+        and all(sum(one["is_voter"] for one in shard["replicas"]) == 3 for shard in view["shards"])
+    )

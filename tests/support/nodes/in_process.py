@@ -1,33 +1,43 @@
-"""Runs nodes in the test's process: start, stop, kill and restart.
+"""Runs a node in the test's process: start, stop, kill and restart.
+
+    node = await life(tmp_path).start()       # the test stops or kills it
+    async with running(tmp_path) as node: …   # it stops at the end
+    async with served(tmp_path) as one: …     # the same, with its HTTP API
 
 `kill` stores nothing more and ends all threads of the node.
 """
 
 import asyncio
-import itertools
 import os
+import time
 import traceback
-from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryDirectory
+from typing import Any, cast
 
-import msgspec
+import aiohttp
+import pytest
 import uvloop
 
 from context_node.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import ContextNotFound
-from context_node.contexts.api.requests import Append, ListContexts, NewMessage, ReadWindow
-from context_node.contexts.api.results import Appended
+from context_node.http.app import build_app
+from context_node.http.server import serve
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.replica import Replica
+from context_node.security.api_keys import KeyRing
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.service import Service
 from context_node.storage.disk import Worker
 from context_node.storage.sqlite import abandon
+from support.api.controlled_service import ControlledService
+from support.api.http_api import Api
+from support.api.service_calls import list_ids
+from support.machine import coroutines
 
 DEADLINE_S = 120.0
 
@@ -68,6 +78,10 @@ def run(work: Coroutine[Any, Any, None], deadline_s: float = DEADLINE_S) -> None
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(bounded())
+
+
+def now_ms() -> int:
+    return time.time_ns() // 10**6
 
 
 class Clock:
@@ -206,72 +220,105 @@ def life(data_dir: Path | str, **changes: Any) -> NodeLife:
     return NodeLife(options(data_dir, **changes))
 
 
-_texts = itertools.count(1)
+@asynccontextmanager
+async def running(
+    data_dir: Path | str, clock: Callable[[], int] | None = None, **changes: Any
+) -> AsyncIterator[NodeLife]:
+    """Run a node until the block ends."""
+    node = await NodeLife(options(data_dir, **changes), clock or Clock()).start()
+    try:
+        yield node
+    finally:
+        await node.stop()
 
 
-def message(text: str | None = None, role: str = "user", **more: Any) -> NewMessage:
-    """A message of one text part."""
-    return NewMessage(
-        role,
-        [{"type": "text", "text": text if text is not None else f"message number {next(_texts)}"}],
-        **more,
-    )
+def call_with_node(pyfuncitem: pytest.Function) -> bool | None:
+    """For the hook `pytest_pyfunc_call`: runs a coroutine, and the node of its fixture `node`."""
+    test, node = pyfuncitem.obj, pyfuncitem.funcargs.get("node")
 
-
-async def append(service: Service, context_id: str, *texts: str, **more: Any) -> Appended:
-    """Append one message per text, as one batch. Creates the context if it does not exist."""
-    messages = [message(text) for text in texts or (None,)]
-    return await service.appends.append(
-        context_id, Append(messages, **{"create": True, "batch": len(messages) > 1, **more})
-    )
-
-
-async def history(service: Service, context_id: str, limit: int = 1000) -> list[dict[str, Any]]:
-    """All messages of a context, parsed. `limit` is the page size."""
-    found: list[dict[str, Any]] = []
-    start: int | None = 1
-    while start is not None:
-        page = await service.reads.page(context_id, start, limit, False)
-        found += [msgspec.json.decode(body) for body in page.messages]
-        start = page.next_seq
-    return found
-
-
-def message_texts(messages: Iterable[Mapping[str, Any]]) -> list[str]:
-    return [one["parts"][0]["text"] for one in messages]
-
-
-async def list_ids(service: Service, limit: int = 1000, **request: Any) -> list[str]:
-    """The ids of all listed contexts. `limit` is the page size."""
-    found: list[str] = []
-    cursor: str | None = None
-    while True:
-        views, cursor = await service.lists.list_contexts(
-            ListContexts(limit=limit, cursor=cursor, **request)
-        )
-        found += [view.id for view in views]
-        if cursor is None:
-            return found
-
-
-async def everything(service: Service, ids: Iterable[str] | None = None) -> dict[str, Any]:
-    """Everything that readers can see of these contexts, by default of all: view, windows, pages,
-    tail and export."""
-    seen: dict[str, Any] = {}
-    for context_id in await list_ids(service, status="any") if ids is None else ids:
+    async def with_node(**arguments: object) -> None:
+        assert isinstance(node, NodeLife)
+        await node.start()
         try:
-            view = await service.reads.get_context(context_id)
-        except ContextNotFound:
-            seen[context_id] = None
-            continue
-        window = await service.windows.window(context_id, ReadWindow())
-        small = await service.windows.window(
-            context_id, ReadWindow(budget_tokens=max(1, view.used_tokens // 2))
-        )
-        pages = [
-            (await service.reads.page(context_id, start, 7, start < 0)) for start in (1, 5, -1)
-        ]
-        tail = await service.reads.tail(context_id, 2, 5)
-        export = b"".join([chunk async for chunk in service.reads.export(context_id)])
-        seen[context_id] = (view, window, small, pages, tail, export)
-    return seen
+            await test(**arguments)
+        finally:
+            await node.stop()
+
+    if isinstance(node, NodeLife):
+        pyfuncitem.obj = with_node
+    return coroutines.pytest_pyfunc_call(pyfuncitem)
+
+
+@asynccontextmanager
+async def http_api(
+    service: Service | ControlledService | None = None, **of_app: Any
+) -> AsyncIterator[Api]:
+    """Run a server for `service` on a free port; by default for that of a new node. It needs no key
+    unless `keyring` is given."""
+    of_app.setdefault("open_mode", "keyring" not in of_app)
+    service = service or ControlledService()
+    async with AsyncExitStack() as stack:
+        if isinstance(service, ControlledService):
+            folder = stack.enter_context(TemporaryDirectory())
+            node = await stack.enter_async_context(running(folder, shards=1, **service.options))
+            service.node = node.node
+        app = build_app(cast(Service, service), version="0.0.0", **of_app)
+        server = await serve(app, "127.0.0.1", 0)
+        stack.push_async_callback(server.stop)
+        async with aiohttp.ClientSession(auto_decompress=False) as session:
+            yield Api(server, session)
+
+
+@dataclass
+class Served:
+    node: NodeLife
+    api: Api
+    clock: Clock
+
+    @property
+    def url(self) -> str:
+        return self.api.server.url
+
+    async def ask(self, method: str, path: str, body: Any = None) -> Any:
+        """The JSON of a successful request to a path below /v1."""
+        response = await self.api.call(method, f"/v1{path}", body)
+        assert response.status < 300, response.body
+        return response.json if response.body else None
+
+    async def chat(self, context_id: str, *texts: str, **settings: Any) -> None:
+        await self.ask("PUT", f"/contexts/{context_id}", settings)
+        for text in texts:
+            message = {"role": "user", "content": text}
+            await self.ask("POST", f"/contexts/{context_id}/messages", {"message": message})
+
+    async def fork(self, source_id: str, **body: Any) -> str:
+        return str((await self.ask("POST", f"/contexts/{source_id}/fork", body))["id"])
+
+    async def purge(self, context_id: str) -> None:
+        await self.ask("DELETE", f"/contexts/{context_id}?purge=true")
+
+    async def ids(self) -> set[str]:
+        return set(await list_ids(self.node.service, status="any"))
+
+
+@asynccontextmanager
+async def served(
+    path: Path, clock: Clock | None = None, keyring: KeyRing | None = None, **changes: Any
+) -> AsyncIterator[Served]:
+    """Run a node with its HTTP API, and a clock that the test moves."""
+    clock, keys = clock or Clock(), {"keyring": keyring} if keyring else {}
+    async with (
+        running(path, clock, **changes) as node,
+        http_api(node.service, overview=node.node.overview, **keys) as api,
+    ):
+        yield Served(node, api, clock)
+
+
+@asynccontextmanager
+async def node_api(data_dir: Path, *, shards: int = SHARDS, **of_app: Any) -> AsyncIterator[Api]:
+    """Run a node with the real time, for tests that need only its HTTP API."""
+    async with (
+        running(data_dir, now_ms, shards=shards) as node,
+        http_api(node.service, **of_app) as api,
+    ):
+        yield api

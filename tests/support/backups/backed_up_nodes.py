@@ -15,9 +15,10 @@ from context_node.backup.layers import read_batches
 from context_node.backup.pages import Query
 from context_node.contexts.shard.context import read_meta
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.service import Service
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import ContextRow
-from support.nodes.running_nodes import NodeLife
+from support.nodes.in_process import NodeLife
 
 Hook = Callable[[Query], Awaitable[None]]
 
@@ -35,23 +36,23 @@ def noise(size: int) -> str:
 class NodeSource:
     """A node as a source. `before` runs before each query."""
 
-    life: NodeLife
+    service: Service
     before: Hook | None = None
     read_bytes: int = 0
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
         if self.before is not None:
             await self.before(query)
-        response = await self.life.service.backups.backup_page(shard, query, index_min)
+        response = await self.service.backups.backup_page(shard, query, index_min)
         self.read_bytes += len(response)
         return response
 
 
 async def back_up(
-    life: NodeLife, destination: Destination, before: Hook | None = None, **options: Any
+    service: Service, destination: Destination, before: Hook | None = None, **options: Any
 ) -> Manifest:
-    origin = await life.service.backups.backup_origin()
-    return await Creation(destination, NodeSource(life, before), origin, **options).run()
+    origin = await service.backups.backup_origin()
+    return await Creation(destination, NodeSource(service, before), origin, **options).run()
 
 
 @dataclass

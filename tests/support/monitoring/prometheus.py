@@ -15,8 +15,8 @@ from typing import Any
 import yaml  # type: ignore[import-untyped]
 
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
 
 DOCS = Path(__file__).resolve().parents[3] / "docs/operating"
 ALERTS = DOCS / "prometheus/alerts.yml"

@@ -15,7 +15,7 @@ from context_node.archive.cold import ColdReads
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.config.settings import ArchiverOptions
 from support.machine.waiting import until
-from support.nodes.running_nodes import NodeLife, life
+from support.nodes.in_process import NodeLife, running
 
 ARCHIVE = ArchiverOptions(postgres="postgresql://")
 """Tells a node that it has an archive. The test runs the archiver."""
@@ -77,14 +77,11 @@ async def archived_node(
     **options: Any,
 ) -> AsyncIterator[ArchivedNode]:
     """Run a node that copies its history to `dsn` with almost no delay."""
-    made = life(data_dir, archive=ARCHIVE, **options)
-    made.clock = clock or made.clock
-    await made.start()
-    try:
-        async with archiving(made, dsn, tail_keep=tail_keep, cache_bytes=cache_bytes) as archived:
-            yield archived
-    finally:
-        await made.stop()
+    async with (
+        running(data_dir, clock, archive=ARCHIVE, **options) as made,
+        archiving(made, dsn, tail_keep=tail_keep, cache_bytes=cache_bytes) as archived,
+    ):
+        yield archived
 
 
 @asynccontextmanager
@@ -110,12 +107,12 @@ async def archiving(
     )
     cold = ColdReads(connection(), cluster_id, cache_bytes=cache_bytes)
     node.use_archive(cold, archiver.note)
-    running = asyncio.create_task(archiver.run())
+    task = asyncio.create_task(archiver.run())
     try:
         yield ArchivedNode(made, archiver, cold, BatchLimits(tail_keep=tail_keep))
     finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
 
 async def shown(service: Any, context_id: str) -> bytes:

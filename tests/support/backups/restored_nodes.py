@@ -1,4 +1,4 @@
-"""Gives nodes in the test's process a random life, backs them up, restores them, and reads all that
+"""Gives nodes in the test's process a random life, restores them, and reads all that
 clients can see of them."""
 
 from collections.abc import Awaitable
@@ -9,18 +9,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_node.backup.creation import Creation
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.format import Manifest
-from context_node.backup.pages import Query
 from context_node.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append, Fork, NewMessage, PatchMetadata, ReadWindow
 from context_node.contexts.api.usage import TokenUsage
 from context_node.formats.registry import FORMATS
 from context_node.service.service import Service
-from support.nodes.node_lives import RANDOM_IDS, random_write
-from support.nodes.running_nodes import history, list_ids, message
+from support.api.service_calls import history, list_ids, message
+from support.fault_runs.node_lives import RANDOM_IDS, random_write
 
 
 class SetClock:
@@ -33,22 +31,8 @@ class SetClock:
         return self.now_ms
 
 
-class _ServiceSource:
-    def __init__(self, service: Service) -> None:
-        self._service = service
-
-    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        return await self._service.backups.backup_page(shard, query, index_min)
-
-
 def folder(path: Path) -> Destination:
     return open_destination(str(path), {}, create=True)
-
-
-async def back_up(service: Service, destination: Destination) -> Manifest:
-    return await Creation(
-        destination, _ServiceSource(service), await service.backups.backup_origin()
-    ).run()
 
 
 async def restore(

@@ -13,7 +13,7 @@ from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.contexts.shard.prepared_messages import prepare_message
 from context_node.contexts.window.items import FileRef
 from context_node.service.service import Service
-from support.nodes.running_nodes import NodeLife
+from support.nodes.in_process import NodeLife
 
 
 def content(chunks: float = 2.5) -> bytes:

@@ -28,7 +28,7 @@ def _start_server() -> None:
         before = os.environ.get("PYTHONPATH")
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(TESTS), before)))
         try:
-            _context.set_forkserver_preload(["support.nodes.preloaded_node"])
+            _context.set_forkserver_preload(["support.machine.preloaded_node"])
             forkserver.ensure_running()
         finally:
             if before is None:

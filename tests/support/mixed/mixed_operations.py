@@ -20,8 +20,8 @@ from yarl import URL
 from context_node import tokens
 from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
+from support.api.http_api import Api
 from support.media import png
-from support.nodes.http_api import Api
 
 Message = dict[str, Any]
 Operation = Callable[[Any], Coroutine[Any, Any, None]]

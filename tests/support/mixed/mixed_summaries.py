@@ -11,8 +11,8 @@ from context_node.compactors.runner import Compactors
 from support.compactors.compacting_node import compacting
 from support.compactors.endpoints import Asked, chat
 from support.machine.waiting import until
-from support.nodes.mixed_operations import MARKER, OPERATIONS, POLICIES, Chats, Operation
-from support.nodes.running_nodes import NodeLife
+from support.mixed.mixed_operations import MARKER, OPERATIONS, POLICIES, Chats, Operation
+from support.nodes.in_process import NodeLife
 
 NAMED = ({"ref": "summarize"}, {"ref": "webhook"})
 DURING_A_RUN = (

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from support.nodes.prometheus import DOCS, Prometheus
+from support.monitoring.prometheus import DOCS, Prometheus
 
 GREY = "#808080"
 SOURCE_INTERVAL_S = 15

@@ -3,7 +3,7 @@ each other."""
 
 from typing import Any
 
-from support.nodes.mixed_operations import MARKER, OPERATIONS, Chats, Operation, quoted_contexts
+from support.mixed.mixed_operations import MARKER, OPERATIONS, Chats, Operation, quoted_contexts
 
 TENANT = "acme:"
 
