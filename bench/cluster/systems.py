@@ -19,7 +19,7 @@ import msgspec
 from context_node.health.cluster_view import ClusterView, cluster_info
 from context_node.placement.planner import MOVES_MAX, plan
 from peer_builds import PEERS
-from support.nodes.clusters import free_port
+from support.machine.ports import free_port
 
 OUR_COMMAND = Path(sys.executable).parent / "contextstore"
 CONTEXTS = 96

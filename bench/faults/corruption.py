@@ -14,7 +14,7 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from support.fault_runs.corruption_run import damage_clusters, damage_nodes
-from support.nodes.running_nodes import run
+from support.nodes.in_process import run
 
 RUNS = {"cluster": damage_clusters, "single": damage_nodes}
 

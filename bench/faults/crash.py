@@ -19,7 +19,7 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from support.fault_runs.crash_run import CrashRun, Tally
-from support.nodes.node_lives import Figures, power_cuts, seeds_that_break
+from support.fault_runs.node_lives import Figures, power_cuts, seeds_that_break
 
 SEEDS_WITHOUT_SYNCS = 10
 

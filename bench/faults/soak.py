@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from contextstore import AsyncStore
 from support.fault_runs.machines import Machine, logs_on_error
-from support.nodes.clusters import free_port
+from support.machine.ports import free_port
 
 NODES = 3
 WORKERS = 24

@@ -19,7 +19,7 @@ from context_node.tokens.counting import encoding
 from dialogue import Message
 from postgres_table import APPEND, SCHEMA, WINDOW
 from processes import threads_cpu_s
-from support.nodes.typescript_client import CLIENT, build_client
+from support.clients.typescript_client import CLIENT, build_client
 
 TIMEOUT_S = 120.0
 NEWER = "SELECT seq, message, tokens FROM messages WHERE chat_id = $1 AND seq > $2 ORDER BY seq"

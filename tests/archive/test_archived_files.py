@@ -9,12 +9,11 @@ from context_node.archive import copier
 from context_node.contexts.api.requests import Fork
 from context_node.replication.shards import shard_for
 from support.archive.archive_calls import query
+from support.archive.archived_nodes import archived_node
+from support.files.stored_files import attach, content, readable, stored_bytes
 from support.media import png
-from support.nodes.archived_nodes import archived_node
-from support.nodes.contextstore_process import run_command
-from support.nodes.http_api import http_api
-from support.nodes.running_nodes import SHARDS, life, run
-from support.nodes.stored_files import attach, content, readable, stored_bytes
+from support.nodes.in_process import SHARDS, http_api, life, run
+from support.nodes.processes import run_command
 
 PHOTO = png(64, 64, 200_000)
 SIZE = "SELECT coalesce(sum(octet_length(data)), 0) FROM contextstore.file_chunks"

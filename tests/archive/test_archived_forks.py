@@ -4,8 +4,9 @@ when the source is purged there too (H6)."""
 from pathlib import Path
 
 from context_node.contexts.api.requests import Append, Fork
-from support.nodes.archived_nodes import archived_node
-from support.nodes.running_nodes import history, message, run
+from support.api.service_calls import history, message
+from support.archive.archived_nodes import archived_node
+from support.nodes.in_process import run
 
 
 def test_h6_a_fork_copies_archived_messages_and_outlives_its_source(

@@ -4,9 +4,10 @@ import re
 from pathlib import Path
 
 from context_node.contexts.api.requests import Append, PatchMetadata
+from support.api.service_calls import history, message
 from support.archive.archive_rows import query
-from support.nodes.archived_nodes import archived_node
-from support.nodes.running_nodes import history, message, run
+from support.archive.archived_nodes import archived_node
+from support.nodes.in_process import run
 
 PAGE = Path(__file__).parents[2] / "docs/operating/archive.md"
 ROWS = "SELECT seq, metadata->>'rating' FROM contextstore.patched_metadata ORDER BY seq"

@@ -7,9 +7,10 @@ import pytest
 
 from context_node.archive.postgres import Postgres
 from context_node.contexts.api.requests import PutContext
+from support.api.service_calls import append
 from support.archive.archive_rows import query
-from support.nodes.archived_nodes import archived_node
-from support.nodes.running_nodes import append, run
+from support.archive.archived_nodes import archived_node
+from support.nodes.in_process import run
 
 TOOLS = msgspec.json.encode([{"name": f"t{n}", "description": "word " * 200} for n in range(50)])
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call, download
 from support.archive.archive_calls import (
     QUICK,
     append,
@@ -20,10 +21,9 @@ from support.archive.archive_calls import (
 )
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import ask, wait_archived
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call, download
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import run_command, running_node
+from support.nodes.processes import FAST, run_command, running_node
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -9,10 +9,12 @@ import pytest
 from context_node.backup.catalog import find_backup
 from context_node.backup.offline.repair import LOST_TEXT
 from context_node.contexts.api.requests import Fork, PutContext
-from support.nodes.archived_nodes import archived_node
-from support.nodes.contextstore_process import run_command
-from support.nodes.restored_nodes import back_up, folder, random_step, restore, visible
-from support.nodes.running_nodes import append, history, life, message_texts, run
+from support.api.service_calls import append, history, message_texts
+from support.archive.archived_nodes import archived_node
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import folder, random_step, restore, visible
+from support.nodes.in_process import life, run
+from support.nodes.processes import run_command
 
 TEXTS = [f"text {number}" for number in range(30)]
 

@@ -28,14 +28,15 @@ from context_node.contexts.api.requests import (
 )
 from context_node.service import history as node_history
 from context_node.service.streams import subscriptions
+from support.api.cluster_calls import call
+from support.api.service_calls import append, message
 from support.archive import archive_rows
 from support.archive.archive_calls import archived, history, metric
+from support.archive.archived_nodes import ArchivedNode, archived_node, shown
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until
-from support.nodes.archived_nodes import ArchivedNode, archived_node, shown
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import running_node
-from support.nodes.running_nodes import NodeLife, append, life, message, run
+from support.nodes.in_process import NodeLife, life, run
+from support.nodes.processes import running_node
 
 TALKS = ("talk-a", "talk-b", "talk-c")
 

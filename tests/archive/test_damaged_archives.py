@@ -16,10 +16,11 @@ from context_node.archive.rows import ArchivedContext, column_values, message_ro
 from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.contexts.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
 from context_node.contexts.shard.commands import StoredMessage
+from support.api.service_calls import append
 from support.archive.archive_rows import query
+from support.archive.archived_nodes import ArchivedNode, archived_node
 from support.machine.waiting import until
-from support.nodes.archived_nodes import ArchivedNode, archived_node
-from support.nodes.running_nodes import append, run
+from support.nodes.in_process import run
 
 
 async def filled(node: ArchivedNode, count: int = 30) -> None:

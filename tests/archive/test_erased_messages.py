@@ -19,18 +19,18 @@ from context_node.backup.destination import open_destination
 from context_node.config.settings import MaintenanceLimits
 from context_node.http.app import all_routes
 from context_node.service.transfer import backups
+from support.api.http_api import Api
 from support.archive.archive_calls import rows_with
+from support.archive.archived_nodes import ARCHIVE, archived_node, archiving
 from support.archive.postgres import PostgresServer
+from support.backups.backed_up_nodes import back_up, backup_texts
+from support.backups.restored_nodes import folder, restore
 from support.disks.stored_text import files_with
 from support.machine.effort import EFFORT
 from support.media import png
-from support.nodes.archived_nodes import ARCHIVE, archived_node, archiving
-from support.nodes.backed_up_nodes import backup_texts
 from support.nodes.clusters import TestCluster, until
-from support.nodes.contextstore_process import run_command
-from support.nodes.http_api import Api, http_api
-from support.nodes.restored_nodes import back_up, folder, restore
-from support.nodes.running_nodes import life, run
+from support.nodes.in_process import http_api, life, run
+from support.nodes.processes import run_command
 
 pytestmark = pytest.mark.slow
 

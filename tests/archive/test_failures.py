@@ -26,7 +26,7 @@ from support.archive.postgres import NOBODY, PostgresServer
 from support.disks.small_disk import mounted
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
-from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.processes import RunningNode, running_node
 
 CATCH_UP_S = 90.0
 DISK_BYTES = 48 << 20

@@ -7,12 +7,11 @@ import pytest
 
 from context_node.formats import FORMATS
 from formats.conversations import conversations
+from support.api.cluster_calls import call
 from support.archive.archive_calls import metric
 from support.disks.filled_nodes import QUICK, ask, wait_archived
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
-from support.nodes.three_processes import three_nodes
+from support.nodes.processes import RunningNode, run_command, running_node, three_nodes
 
 SEEDS = range(5)
 TALKS = {

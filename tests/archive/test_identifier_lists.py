@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 from context_node.service.transfer import backups
+from support.api.http_api import Api
 from support.archive.archive_calls import rows_with
-from support.nodes.archived_nodes import archived_node
+from support.archive.archived_nodes import archived_node
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import folder, restore
 from support.nodes.clusters import until
-from support.nodes.contextstore_process import run_command
-from support.nodes.http_api import Api, http_api
-from support.nodes.restored_nodes import back_up, folder, restore
-from support.nodes.running_nodes import life, run
+from support.nodes.in_process import http_api, life, run
+from support.nodes.processes import run_command
 
 pytestmark = pytest.mark.slow
 

@@ -15,14 +15,9 @@ from support.disks.filled_nodes import (
     text,
     wait_archived,
 )
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import (
-    COMMAND,
-    RunningNode,
-    clean_environment,
-    running_node,
-)
+from support.nodes.processes import COMMAND, RunningNode, clean_environment, running_node
 
 RESTORE = ("archive", "restore", "--quiet")
 

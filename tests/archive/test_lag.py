@@ -14,12 +14,12 @@ from context_node.archive.batches import Backlog
 from context_node.cluster.status.overview import combined_archive
 from context_node.health.cluster_view import ArchiveView
 from context_node.health.services import CONNECTING, HEALTHY, ServiceView, combined_services
+from support.api.cluster_calls import call
 from support.archive.archive_calls import QUICK, append, history, metric
 from support.archive.postgres import PostgresServer
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
+from support.nodes.processes import FAST, RunningNode, run_command, running_node
 
 
 def test_counting_keeps_totals_and_the_oldest_time() -> None:

@@ -7,10 +7,11 @@ import pytest
 
 from context_node.contexts.api.requests import Append, NewMessage
 from context_node.contexts.shard.open_messages import OPEN_MS
+from support.api.service_calls import append
 from support.archive.archive_calls import query
+from support.archive.archived_nodes import archived_node
 from support.machine.waiting import until
-from support.nodes.archived_nodes import archived_node
-from support.nodes.running_nodes import Clock, append, run
+from support.nodes.in_process import Clock, run
 
 SEQS = "SELECT seq FROM contextstore.messages ORDER BY seq"
 

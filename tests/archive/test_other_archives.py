@@ -8,11 +8,12 @@ import asyncpg
 import pytest
 
 from context_node.contexts.api.errors import ArchiveUnavailable
+from support.api.service_calls import append
 from support.archive.archive_rows import query
+from support.archive.archived_nodes import ArchivedNode, archived_node
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import until
-from support.nodes.archived_nodes import ArchivedNode, archived_node
-from support.nodes.running_nodes import append, run
+from support.nodes.in_process import run
 
 COUNT = 30
 

@@ -10,14 +10,15 @@ import pytest
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.contexts.api.requests import PolicyChoice, PutContext
+from support.api.service_calls import append
 from support.archive.archive_calls import query
+from support.archive.archived_nodes import archived_node
 from support.archive.pgbouncer import pgbouncer
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import QUICK, context_ids, fill, shown, wait_archived
 from support.machine.waiting import until
-from support.nodes.archived_nodes import archived_node
-from support.nodes.contextstore_process import run_command, running_node
-from support.nodes.running_nodes import append, run
+from support.nodes.in_process import run
+from support.nodes.processes import run_command, running_node
 
 SESSIONS = 4
 CLUSTER = "c" * 32

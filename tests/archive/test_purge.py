@@ -8,12 +8,13 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from context_node.server.metrics import Metrics, archive_metrics, node_metrics
+from support.api.service_calls import append, message
 from support.archive.archive_calls import rows_with
 from support.archive.archive_rows import query
+from support.archive.archived_nodes import ArchivedNode, archived_node
 from support.archive.postgres import PostgresServer
 from support.disks.stored_text import files_with
-from support.nodes.archived_nodes import ArchivedNode, archived_node
-from support.nodes.running_nodes import append, message, run
+from support.nodes.in_process import run
 
 SECRET = "the-secret-of-its-owner"
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call, download
 from support.archive.archive_calls import query
 from support.disks.filled_nodes import QUICK, context_ids, wait_archived
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call, download
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
+from support.nodes.processes import RunningNode, run_command, running_node
 
 pytestmark = pytest.mark.slow
 

@@ -4,10 +4,9 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from support.archive.archived_nodes import archived_node
 from support.archive.postgres import PostgresServer
-from support.nodes.archived_nodes import archived_node
-from support.nodes.http_api import http_api
-from support.nodes.running_nodes import run
+from support.nodes.in_process import http_api, run
 
 
 def test_w12_a_refill_waits_for_the_archive_with_a_warning(

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from context_node.archive import schema
+from support.api.cluster_calls import call
 from support.archive.archive_calls import query
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import (
@@ -23,14 +24,9 @@ from support.disks.filled_nodes import (
     text,
     wait_archived,
 )
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import (
-    RunningNode,
-    run_command,
-    running_node,
-)
+from support.nodes.processes import FAST, RunningNode, run_command, running_node
 
 RESTORE = ("archive", "restore", "--quiet")
 

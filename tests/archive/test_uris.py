@@ -13,7 +13,7 @@ from context_node.archive.postgres import Postgres, PostgresOptions
 from support.archive.archive_calls import QUICK, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until
-from support.nodes.contextstore_process import run_command, running_node
+from support.nodes.processes import run_command, running_node
 
 
 @pytest.mark.parametrize(

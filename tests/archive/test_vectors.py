@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from context_node.embeddings.store import remove_vectors
-from support.nodes.archived_nodes import archived_node
+from support.api.service_calls import append
+from support.archive.archived_nodes import archived_node
+from support.machine.embedding_models import topic_model
 from support.nodes.clusters import until
-from support.nodes.embedding_models import topic_model
-from support.nodes.running_nodes import append
 
 
 @pytest.mark.slow

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call
 from support.archive.archive_calls import query
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import QUICK, ask, context_ids, fill, history, text, wait_archived
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
+from support.nodes.processes import RunningNode, run_command, running_node
 
 
 def verify(node: RunningNode, dsn: str, *more: str) -> "subprocess.CompletedProcess[bytes]":

@@ -6,8 +6,7 @@ import pytest
 
 from context_node.backup import pages
 from context_node.service.transfer import backups
-from support.nodes.node_tests import call_with_node
-from support.nodes.running_nodes import NodeLife, life
+from support.nodes.in_process import NodeLife, call_with_node, life
 
 
 @pytest.fixture(autouse=True)

@@ -11,18 +11,18 @@ from typing import Any
 import pytest
 
 from context_operator.credentials.certificates import issue, make_authority
+from support.api.cluster_calls import call, download
+from support.backups.backed_up_nodes import noise
 from support.machine.minio import BUCKET, SECRET_KEY, Minio, running_minio
 from support.machine.waiting import wait_until
-from support.nodes.backed_up_nodes import noise
-from support.nodes.cluster_calls import call, download
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,
     run_command,
     running_node,
+    three_nodes,
 )
-from support.nodes.three_processes import three_nodes
 
 S3 = f"s3://{BUCKET}/chat"
 GAUGE = "\ncontextstore_last_backup_timestamp_seconds "

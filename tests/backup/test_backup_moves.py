@@ -6,9 +6,9 @@ import pytest
 
 from context_node.backup.pages import Query, RowsQuery
 from context_node.replication.shards import shard_for
-from support.nodes.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
+from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS
+from support.nodes.in_process import SHARDS
 
 
 @pytest.mark.slow
@@ -43,7 +43,7 @@ async def test_b1_a_context_is_whole_if_its_shard_leaves_the_node_between_two_pa
             await until(has_moved)
 
     try:
-        manifest = await back_up(asked, destination, move)
+        manifest = await back_up(asked.service, destination, move)
         assert shard not in asked.engine.replicas
     finally:
         await cluster.stop()

@@ -19,9 +19,10 @@ from context_node.backup.format import Manifest, Versions, encode_manifest
 from context_node.backup.layers import read_rows
 from context_node.backup.pages import Query, RowsQuery
 from context_node.backup.pruning import ABANDONED_MS, Retention, prune
+from support.api.service_calls import append
+from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.machine.effort import examples
-from support.nodes.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
-from support.nodes.running_nodes import NodeLife, append, life
+from support.nodes.in_process import NodeLife, life
 
 LAST = Retention(keep_last=1)
 DAY_MS = 86_400_000
@@ -65,7 +66,7 @@ async def names(destination: Destination) -> list[str]:
 
 async def next_backup(node: NodeLife, destination: Destination, name: str) -> Manifest:
     await append(node.service, name)
-    return await back_up(node, destination, name=name)
+    return await back_up(node.service, destination, name=name)
 
 
 async def failed_backup(node: NodeLife, destination: Destination, name: str) -> None:
@@ -80,7 +81,7 @@ async def failed_backup(node: NodeLife, destination: Destination, name: str) -> 
         has_read = isinstance(query, RowsQuery)
 
     with pytest.raises(BackupFailed):
-        await back_up(node, destination, fail, name=name, object_bytes=1)
+        await back_up(node.service, destination, fail, name=name, object_bytes=1)
 
 
 async def flip_a_bit(destination: Destination, path: str, position: int = -1) -> None:
@@ -157,7 +158,9 @@ async def test_b2_prune_deletes_nothing_of_a_backup_that_listings_omit(
 ) -> None:
     destination = Unreliable()
     await next_backup(node, destination, "first")
-    made = [await back_up(node, destination, name=name) for name in "abc"]  # without own objects
+    made = [
+        await back_up(node.service, destination, name=name) for name in "abc"
+    ]  # without own objects
     destination.hides = lambda path: any(f"_{name}." in path for name in hidden)
 
     for name in ("first", *(name for name in "abc" if name not in hidden)):
@@ -181,7 +184,7 @@ async def test_b2_a_backup_does_not_build_on_one_that_is_being_pruned(node: Node
             await may_delete.wait()
 
     destination.before = interleave
-    manifest = await back_up(node, destination)
+    manifest = await back_up(node.service, destination)
     may_delete.set()
     await pruning[0]
 
@@ -199,7 +202,7 @@ async def test_b2_backups_and_prunes_at_once_damage_no_complete_backup(node: Nod
     async def create() -> None:
         await append(node.service, f"c{rng.randint(0, 3)}")
         with suppress(BackupFailed):  # A prune may cancel it.
-            await back_up(node, destination, is_full=rng.random() < 0.3)
+            await back_up(node.service, destination, is_full=rng.random() < 0.3)
 
     await create()
     destination.before = delay
@@ -243,7 +246,7 @@ async def test_leftovers_stay_until_a_later_backup_is_complete_or_a_day_has_pass
     assert await paths(destination, "") == {"latest", "known"}
 
     await failed_backup(node, destination, "b")
-    last = await back_up(node, destination, name="b", is_full=True)
+    last = await back_up(node.service, destination, name="b", is_full=True)
     await prune(destination, Retention(), node.clock())
     own = {one.path for one in last.objects()}
     assert await paths(destination, "") == {"latest", "known", catalog.manifest_path(last.id), *own}
@@ -257,7 +260,7 @@ async def test_prune_removes_partial_files_from_a_folder_and_no_foreign_ones(
     objects = tmp_path / "backups/objects"
     (objects / first.id / "0123#1").write_text("of a killed put")
     (objects / "foreign").write_text("")
-    last = await back_up(node, destination, is_full=True)
+    last = await back_up(node.service, destination, is_full=True)
 
     await prune(destination, LAST, node.clock())
 
@@ -284,7 +287,7 @@ async def test_verify_names_each_damaged_object_and_the_next_backup_replaces_it(
         f"{missing.path} is missing.",
     }
     assert [entry.is_sound for entry in (await survey(destination)).entries] == [True, False, False]
-    last = await back_up(node, destination)
+    last = await back_up(node.service, destination)
     assert await backup_rows(destination, last) == await node_rows(node)
     assert intact in last.objects()
 
@@ -295,7 +298,7 @@ async def test_a_backup_notices_damage_of_its_base_without_verify(
 ) -> None:
     destination, notices = in_memory(), []
     await append(node.service, "c", noise(1000))
-    policies, rows = (await back_up(node, destination)).objects()
+    policies, rows = (await back_up(node.service, destination)).objects()
     if damage == "missing":
         await destination.delete(rows.path)
     elif damage == "cut":
@@ -303,7 +306,9 @@ async def test_a_backup_notices_damage_of_its_base_without_verify(
     else:
         await flip_a_bit(destination, rows.path if damage == "marks" else policies.path, 0)
 
-    await check_backup(destination, await back_up(node, destination, on_notice=notices.append))
+    await check_backup(
+        destination, await back_up(node.service, destination, on_notice=notices.append)
+    )
 
     assert len(notices) == (damage != "policies")
 
@@ -333,7 +338,7 @@ async def test_rows_of_another_version_are_refused_and_not_built_on(node: NodeLi
 
     with pytest.raises(BackupRefused, match="another version"):
         await find_backup(destination, "a")
-    last = await back_up(node, destination)
+    last = await back_up(node.service, destination)
 
     assert last.sent_bytes == last.bytes
 
@@ -343,6 +348,6 @@ async def test_a_name_is_given_once(node: NodeLife) -> None:
     await next_backup(node, destination, "a")
 
     with pytest.raises(NameTaken, match="give another name"):
-        await back_up(node, destination, name="a")
+        await back_up(node.service, destination, name="a")
     with pytest.raises(BackupRefused, match="letters, digits"):
-        await back_up(node, destination, name="../a")
+        await back_up(node.service, destination, name="../a")

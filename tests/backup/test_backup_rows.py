@@ -22,11 +22,10 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.state.packing import unpack
 from context_node.storage.state.rows import MachineRecord
 from context_node.storage.state.tables import SCHEMA
+from support.api.service_calls import append, message
+from support.archive.archived_nodes import archived_node
 from support.archive.postgres import postgres_server
-from support.disks.backed_up_tables import COPIED_COLUMNS, DERIVED_TABLES
-from support.machine.effort import EFFORT
-from support.nodes.archived_nodes import archived_node
-from support.nodes.backed_up_nodes import (
+from support.backups.backed_up_nodes import (
     NodeSource,
     back_up,
     backup_rows,
@@ -35,8 +34,10 @@ from support.nodes.backed_up_nodes import (
     noise,
     whole_contexts,
 )
-from support.nodes.node_lives import RANDOM_IDS, random_write
-from support.nodes.running_nodes import NodeLife, append, life, message
+from support.disks.backed_up_tables import COPIED_COLUMNS, DERIVED_TABLES
+from support.fault_runs.node_lives import RANDOM_IDS, random_write
+from support.machine.effort import EFFORT
+from support.nodes.in_process import NodeLife, life
 
 SEEDS = range(max(2, round(20 * EFFORT)))
 IDS = (*RANDOM_IDS, "fork-0", "fork-1", "fork-2")
@@ -107,7 +108,7 @@ async def test_b1_every_backup_of_a_series_has_the_rows_of_its_time(
             await any_write(node, rng)
         with suppress(BackupFailed):
             before = rng.choice((None, None, fail_at_times))
-            manifest = await back_up(node, destination, before, object_bytes=1500)
+            manifest = await back_up(node.service, destination, before, object_bytes=1500)
             made.append((manifest, await node_rows(node)))
 
     for manifest, rows in made:
@@ -135,12 +136,12 @@ async def test_b1_under_writes_each_context_is_that_of_one_moment(
         for _ in range(15):
             await any_write(node, rng)
         moments[:] = [whole_contexts(await node_rows(node))]
-        manifest = await back_up(node, destination, write, object_bytes=1500)
+        manifest = await back_up(node.service, destination, write, object_bytes=1500)
 
         found = whole_contexts(await backup_rows(destination, manifest))
         for context_id in IDS:
             assert found.get(context_id) in [moment.get(context_id) for moment in moments]
-    last = await back_up(node, destination)
+    last = await back_up(node.service, destination)
     assert await backup_rows(destination, last) == await node_rows(node)
 
 
@@ -149,17 +150,17 @@ async def test_only_new_rows_are_read_and_sent(node: NodeLife) -> None:
     destination = in_memory()
     for number in range(100):
         await append(node.service, f"c{number}", *(noise(1000) for _ in range(10)))
-    first = await back_up(node, destination)
+    first = await back_up(node.service, destination)
     for number in range(0, 100, 20):
         await append(node.service, f"c{number}", noise(1000))
 
-    source = NodeSource(node)
+    source = NodeSource(node.service)
     second = await Creation(destination, source, await node.service.backups.backup_origin()).run()
 
     assert first.sent_bytes > 500_000
     assert second.sent_bytes < 5 * 1000 and source.read_bytes < 10_000
-    assert (await back_up(node, destination)).sent_bytes == 0
-    assert (await back_up(node, destination, is_full=True)).sent_bytes > 500_000
+    assert (await back_up(node.service, destination)).sent_bytes == 0
+    assert (await back_up(node.service, destination, is_full=True)).sent_bytes > 500_000
 
 
 @pytest.mark.slow
@@ -180,7 +181,7 @@ async def test_a_backup_that_failed_or_was_killed_is_continued(
             await may_fail.wait()
             raise BackupFailed("the node is gone")
 
-    first = asyncio.create_task(back_up(node, destination, stop_late, object_bytes=5000))
+    first = asyncio.create_task(back_up(node.service, destination, stop_late, object_bytes=5000))
     await stopped.wait()
     if not is_killed:
         may_fail.set()
@@ -188,7 +189,7 @@ async def test_a_backup_that_failed_or_was_killed_is_continued(
     void: list[int] = []
     while void != [5]:
         void = (await list_entries(destination))[0].manifest.shards[0].void
-    manifest = await back_up(node, destination)
+    manifest = await back_up(node.service, destination)
 
     assert manifest.sent_bytes < manifest.bytes / 3
     assert await backup_rows(destination, manifest) == await node_rows(node)
@@ -207,12 +208,12 @@ async def test_a_directory_from_a_volume_snapshot_is_not_taken_for_unchanged(
     await node.start()
     await append(node.service, "c", "lost")
     await append(node.service, "d", "lost")
-    await back_up(node, destination)
+    await back_up(node.service, destination)
     await node.restart(data_dir=str(tmp_path / "snapshot"))
     for context_id in ("c", "d", "c", "d"):
         await append(node.service, context_id)
 
-    manifest = await back_up(node, destination)
+    manifest = await back_up(node.service, destination)
 
     assert await backup_rows(destination, manifest) == await node_rows(node)
 
@@ -222,7 +223,7 @@ async def test_a_backup_has_the_named_policies(tmp_path: Path) -> None:
     await node.service.policies.put_policy("short", PutPolicy("last_n", {"limit": 3}))
     await node.service.writes.put_context("c", PutContext())
 
-    policies = await read_policies(destination, await back_up(node, destination))
+    policies = await read_policies(destination, await back_up(node.service, destination))
 
     assert policies.system == node.engine.replicas[SYSTEM_SHARD].store.policies() != []
     assert [[row.name for row in copies] for copies in policies.shards] == [["short"]] * 4
@@ -243,10 +244,10 @@ async def test_b1_trimmed_messages_come_from_the_archive_and_only_once(tmp_path:
             await append(node.service, "c", *(f"text {number}" for number in range(250)))
             await node.archived()
             assert len((await node_rows(node.life)).popitem()[1].messages) < 100
-            await back_up(node.life, destination)
+            await back_up(node.life.service, destination)
             await append(node.service, "c")
 
-            manifest = await back_up(node.life, destination, note)
+            manifest = await back_up(node.life.service, destination, note)
 
             bodies = (await node.service.reads.page("c", 1, 1000, False)).messages
     (rows,) = (await backup_rows(destination, manifest)).values()

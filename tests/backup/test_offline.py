@@ -29,29 +29,17 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
 from context_node.storage.state.snapshots import remove_database
 from context_node.storage.state.state_store import StateStore
+from support.api.service_calls import append, history, list_ids, message, message_texts
+from support.backups.restored_nodes import folder, random_step, restore, visible
 from support.disks.backed_up_tables import COPIED_COLUMNS
 from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
+from support.files.stored_files import attach, content, digest
 from support.machine.effort import EFFORT
 from support.machine.waiting import until
 from support.media import png
 from support.nodes.clusters import TestCluster
-from support.nodes.http_api import http_api
-from support.nodes.restored_nodes import folder, random_step, restore, visible
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    NodeLife,
-    append,
-    history,
-    life,
-    list_ids,
-    message,
-    message_texts,
-    run,
-)
-from support.nodes.served_nodes import served
-from support.nodes.stored_files import attach, content, digest
+from support.nodes.in_process import BY_HAND, EAGER, NodeLife, http_api, life, run, served
 
 
 async def rescued(path: Path, *directories: Path) -> tuple[NodeLife, list[str]]:

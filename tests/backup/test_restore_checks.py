@@ -17,12 +17,14 @@ from context_node.contexts.shard.audit import NO_ACTOR
 from context_node.contexts.shard.loads import Completion, LoadPart
 from context_node.contexts.shard.message_ids import is_id_digest
 from context_node.storage.state.packing import pack, unpack
+from support.api.service_calls import append, list_ids, message
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import folder, random_step
 from support.contexts.random_commands import Step, logs, perform
 from support.disks.restored_shard import parts, talk
 from support.disks.stored_shard import StoredShard
 from support.machine.effort import EFFORT, examples
-from support.nodes.restored_nodes import back_up, folder, random_step
-from support.nodes.running_nodes import NodeLife, append, life, list_ids, message, run
+from support.nodes.in_process import NodeLife, life, run
 
 pytestmark = pytest.mark.generated
 

@@ -10,18 +10,18 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from support.api.cluster_calls import call, download
 from support.machine.minio import running_minio
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call, download
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,
     run_command,
     running_node,
+    three_nodes,
 )
-from support.nodes.three_processes import three_nodes
 
 pytestmark = pytest.mark.slow
 

@@ -23,27 +23,19 @@ from context_node.contexts.api.requests import (
 from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.loads import EndRestore, LoadPart
 from context_node.service.transfer import backups
-from support.machine.effort import EFFORT
-from support.machine.waiting import until
-from support.nodes.restored_nodes import (
+from support.api.service_calls import append, list_ids, message
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import (
     SetClock,
-    back_up,
     comparable,
     folder,
     random_step,
     restore,
     visible,
 )
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    NodeLife,
-    append,
-    life,
-    list_ids,
-    message,
-    run,
-)
+from support.machine.effort import EFFORT
+from support.machine.waiting import until
+from support.nodes.in_process import BY_HAND, EAGER, NodeLife, life, run
 
 
 @dataclass

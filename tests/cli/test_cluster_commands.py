@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
+from support.api.cluster_calls import call
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
-from support.nodes.three_processes import three_nodes
+from support.nodes.processes import RunningNode, run_command, running_node, three_nodes
 
 
 def append(node: RunningNode, text: str) -> int:

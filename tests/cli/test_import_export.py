@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from support.api.cluster_calls import send
 from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
 from support.media import png
-from support.nodes.cluster_calls import send
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,

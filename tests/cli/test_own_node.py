@@ -12,12 +12,7 @@ import pytest
 
 from context_operator.credentials.certificates import issue, make_authority
 from support.machine.waiting import wait_until
-from support.nodes.contextstore_process import (
-    RunningNode,
-    clean_environment,
-    run_command,
-    running_node,
-)
+from support.nodes.processes import RunningNode, clean_environment, run_command, running_node
 
 PLUGIN = Path(__file__).resolve().parents[2] / "operator" / "kubectl-contextstore"
 KUBECTL = """#!/bin/sh

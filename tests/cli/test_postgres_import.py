@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 from context_node.formats import as_it_came
+from support.api.cluster_calls import send
 from support.archive.postgres import postgres_server, programs
 from support.formats.datasets import ROOT, SAMPLE, read_conversations
-from support.nodes.cluster_calls import send
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from context_node.cli.reading import message_text, window_texts
+from support.api.cluster_calls import call
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,

@@ -12,7 +12,7 @@ from formats.provider import Provider, running
 from support.machine.coroutines import pytest_pyfunc_call
 from support.machine.environments import PYTHON_SDKS
 from support.machine.missing import skip_outside_ci
-from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.processes import RunningNode, running_node
 
 __all__ = ["pytest_pyfunc_call"]
 

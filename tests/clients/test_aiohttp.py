@@ -13,7 +13,7 @@ from aiohttp.test_utils import RawTestServer
 from contextstore import AsyncStore, ContextStoreError, NotFound, Unavailable
 from contextstore.core.aiohttp_transport import AiohttpTransport
 from contextstore.core.exchange import Probe
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 HELLO = {"role": "user", "content": "Hello."}
 

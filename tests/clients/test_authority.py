@@ -10,11 +10,11 @@ import pytest
 
 from context_operator.credentials.certificates import issue, make_authority
 from contextstore import AsyncStore, Store, Unavailable
+from support.clients.typescript_client import CLIENT, build_client
 from support.gateway.gateways import running_gateway
 from support.gateway.model_server import running_model
 from support.machine.missing import skip_outside_ci
-from support.nodes.contextstore_process import running_node
-from support.nodes.typescript_client import CLIENT, build_client
+from support.nodes.processes import running_node
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ import pytest
 import contextstore
 from contextstore import Context, Store
 from contextstore.core.errors import parse_error
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tools"))

@@ -9,7 +9,7 @@ import httpx2
 import pytest
 
 from contextstore import Conflict, Store
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 
 @pytest.fixture(scope="module")

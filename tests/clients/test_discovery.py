@@ -26,13 +26,12 @@ from contextstore.core.exchange import (
     Spawn,
     Steps,
 )
+from support.api.cluster_calls import call
+from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
-from support.nodes.three_processes import three_nodes
-from support.nodes.typescript_client import CLIENT, build_client
+from support.nodes.processes import FAST, RunningNode, run_command, running_node, three_nodes
 
 HELLO = {"role": "user", "content": "Hello."}
 NEW_IDS = map("user:{}@chat".format, itertools.count())

@@ -14,9 +14,9 @@ import contextstore
 from contextstore import Context, Store
 from contextstore.core.exchange import Exchange, Lost, Nodes, Response
 from contextstore.core.following import Follower
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.processes import RunningNode, running_node
 
 
 def follower(after_seq: int = 0, format: str = "parts") -> Follower:

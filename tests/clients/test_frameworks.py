@@ -9,7 +9,7 @@ from context_node.security.api_keys import create_key
 from formats.provider import Provider
 from support.machine.effort import EFFORT
 from support.machine.environments import PYTHON_SDKS
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 SUITE = Path(__file__).parent / "frameworks"
 PARTS = sorted({path.stem.split("_")[1] for path in SUITE.glob("test_*.py")})

@@ -9,8 +9,8 @@ import pytest
 from context_node.formats.preamble import write_tools
 from context_node.formats.turns import Omissions
 from contextstore import Context, Note, Policy, Store, history_tools
-from support.nodes.contextstore_process import RunningNode
-from support.nodes.history_calls import LOG, MISTAKES, fill
+from support.clients.history_calls import LOG, MISTAKES, fill
+from support.nodes.processes import RunningNode
 
 
 @pytest.fixture(scope="module")

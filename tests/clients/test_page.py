@@ -11,7 +11,7 @@ import pytest
 from contextstore import Store
 from formats.provider import Provider
 from support.machine.environments import PYTHON_SDKS
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 ROOT = Path(__file__).resolve().parents[2]
 ANSWER = "It is 21 degrees and sunny."

@@ -10,7 +10,7 @@ import pytest
 
 import contextstore
 from contextstore import Context, Store
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 TOOLS = [{"name": "look", "description": "Looks.", "input_schema": {"type": "object"}}]
 

@@ -21,8 +21,8 @@ from context_node.contexts.api.errors import InvalidPolicy
 from context_node.contexts.compaction import strategies
 from context_node.contexts.compaction.compactors import COMPACTORS
 from contextstore.policies import Policy
+from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci
-from support.nodes.typescript_client import CLIENT, build_client
 
 CONFIGS: dict[str, type[msgspec.Struct]] = {
     "last_n": strategies.LastNConfig,

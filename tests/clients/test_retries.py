@@ -10,10 +10,10 @@ import pytest
 import contextstore
 from contextstore import Store
 from contextstore.core.exchange import Exchange, Lost, Nodes, Pause, Request, Response, Send
+from support.machine.ports import free_port
 from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.processes import RunningNode, running_node
 
 OK = Response(200, {}, b"{}")
 

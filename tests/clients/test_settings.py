@@ -8,10 +8,9 @@ import httpx
 import pytest
 
 from contextstore import NotFound, Store
+from support.clients.typescript_client import build_client, npm
 from support.machine.missing import skip_outside_ci
-from support.nodes.contextstore_process import running_node
-from support.nodes.three_processes import three_nodes
-from support.nodes.typescript_client import build_client, npm
+from support.nodes.processes import running_node, three_nodes
 
 QUESTION = {"role": "user", "content": "Where is my order?"}
 ANSWER = {"role": "assistant", "content": "On its way. " * 100}

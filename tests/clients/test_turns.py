@@ -16,7 +16,7 @@ import pytest
 import contextstore
 from contextstore import AsyncStore, Context, Store
 from contextstore.core.turns import answer_in
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 QUESTION = {"id": "m1", "role": "user", "content": "Is it warm in Oslo?"}
 CALL = {

@@ -12,13 +12,13 @@ from context_node.http import openapi
 from context_node.http.app import all_routes
 from context_node.security.api_keys import create_key
 from contextstore import Context, history_tools
+from support.clients.history_calls import MISTAKES, fill
+from support.clients.typescript_client import CLIENT, build_client, npm
 from support.fault_runs.machines import logs_on_error
 from support.fault_runs.typescript_run import TypescriptRun
 from support.machine.effort import EFFORT
 from support.machine.missing import skip_outside_ci
-from support.nodes.contextstore_process import RunningNode, running_node
-from support.nodes.history_calls import MISTAKES, fill
-from support.nodes.typescript_client import CLIENT, build_client, npm
+from support.nodes.processes import RunningNode, running_node
 
 pytestmark = pytest.mark.slow  # npm installs the SDKs that the client is tested with
 

@@ -8,9 +8,10 @@ import pytest
 from context_node.contexts.api.requests import PolicyChoice, PutContext, PutPolicy
 from context_node.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.replication.shards import shard_for
+from support.api.service_calls import append, everything, list_ids
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS, NodeLife, append, everything, list_ids, run
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 
 def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Path) -> None:

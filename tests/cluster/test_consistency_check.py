@@ -16,9 +16,10 @@ from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageFailed
 from context_node.storage.sqlite import connect
+from support.api.service_calls import append, message
 from support.disks.stored_text import change_messages
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS, append, life, message, run
+from support.nodes.in_process import SHARDS, life, run
 
 
 def test_w5_replicas_agree_after_any_entry_under_load(tmp_path: Path) -> None:

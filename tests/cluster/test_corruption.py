@@ -14,6 +14,7 @@ from context_node.health.conditions import NodeCondition
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
+from support.api.service_calls import append, history, message_texts
 from support.disks.damage import change_text
 from support.disks.stored_text import change_messages, files_with
 from support.fault_runs.corruption_run import (
@@ -26,7 +27,7 @@ from support.fault_runs.corruption_run import (
 from support.machine import waiting
 from support.machine.effort import EFFORT
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import BY_HAND, NodeLife, append, history, message_texts, run
+from support.nodes.in_process import BY_HAND, NodeLife, run
 
 PAY = "Pay 100 euros"
 

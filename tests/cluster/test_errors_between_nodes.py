@@ -21,8 +21,9 @@ from context_node.http.app import build_app
 from context_node.http.responses import error_response
 from context_node.http.server import HttpServer, serve
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, shard_for
+from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS, NodeLife, append, history, message_texts, run
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 
 def test_not_shard_leader_is_not_here_between_nodes_and_unavailable_to_clients() -> None:

@@ -17,17 +17,9 @@ from context_node.raft import MessageKind, peek_message
 from context_node.replication.shards import shard_for
 from context_node.storage.errors import DiskFull
 from context_node.transport.handshake import PeerIdentity
+from support.api.service_calls import append, everything, history, message, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import (
-    SHARDS,
-    NodeLife,
-    append,
-    everything,
-    history,
-    message,
-    message_texts,
-    run,
-)
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 
 def test_s3_the_death_of_any_node_costs_no_data_and_no_availability(tmp_path: Path) -> None:

@@ -12,8 +12,10 @@ from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed
-from support.nodes.clusters import SECRET, TestCluster, cluster_admin, free_port, until
-from support.nodes.running_nodes import NodeLife, append, history, life, message_texts, run
+from support.api.service_calls import append, history, message_texts
+from support.machine.ports import free_port
+from support.nodes.clusters import SECRET, TestCluster, cluster_admin, until
+from support.nodes.in_process import NodeLife, life, run
 
 FIRST, SECOND = "a" * 32, "b" * 32
 

@@ -18,8 +18,9 @@ from context_node.replication.leadership_log import Loss
 from context_node.replication.pending import Proposal
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
+from support.api.service_calls import history, message, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import NodeLife, history, message, message_texts, run
+from support.nodes.in_process import NodeLife, run
 
 WRITES = 16
 

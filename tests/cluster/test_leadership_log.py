@@ -16,8 +16,9 @@ from context_node.contexts.api.requests import Append
 from context_node.raft import Role
 from context_node.replication.leadership_log import Leaderships, Loss
 from context_node.replication.shards import SYSTEM_SHARD
+from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, message, run
+from support.nodes.in_process import NodeLife, run
 
 WRITERS = 16
 

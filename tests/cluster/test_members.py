@@ -11,8 +11,9 @@ import pytest
 
 from context_node.replication.shards import replica_id_on
 from context_node.storage.errors import StorageFailed
+from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import NodeLife, append, history, life, message_texts, run
+from support.nodes.in_process import NodeLife, life, run
 
 
 async def is_done(work: Awaitable[Any]) -> bool:

@@ -14,8 +14,9 @@ from context_node.contexts.shard.cluster_state import RegisterNode
 from context_node.health.conditions import NodeCondition
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.storage.errors import StorageFailed
-from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, free_port, until
-from support.nodes.running_nodes import NodeLife, life, run
+from support.machine.ports import free_port
+from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
+from support.nodes.in_process import NodeLife, life, run
 
 
 def conditions(node: NodeLife) -> set[tuple[str, str]]:

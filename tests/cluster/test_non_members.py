@@ -18,8 +18,9 @@ from context_node.contexts.shard.cluster_state import MarkNode, RegisterNode
 from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport
+from support.api.service_calls import append
 from support.nodes.clusters import SECRET, TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import NodeLife, append, run
+from support.nodes.in_process import NodeLife, run
 
 GET_CONTEXT = rpc.RemoteCall(
     "service.get_context",

@@ -10,7 +10,7 @@ from context_node.cluster.status import members_watch
 from context_node.health.conditions import NodeCondition
 from context_node.replication.shards import SYSTEM_SHARD
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import run
+from support.nodes.in_process import run
 
 
 async def balanced_as(cluster: TestCluster, machines: str, repair_after_s: float = 0.0) -> None:

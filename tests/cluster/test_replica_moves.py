@@ -9,8 +9,9 @@ import pytest
 from context_node.cluster.rpc import ReportedShard
 from context_node.contexts.api.errors import Unprocessable
 from context_node.replication.shards import host_node, replica_id_on, shard_for
+from support.api.service_calls import history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS, history, message_texts, run
+from support.nodes.in_process import SHARDS, run
 
 
 def test_s4_a_shard_moves_under_load_and_leaves_no_files_behind(tmp_path: Path) -> None:

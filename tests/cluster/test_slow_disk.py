@@ -12,8 +12,9 @@ from context_node._native import sync_file
 from context_node.cluster.moves import FITNESS_LOOK_S
 from context_node.contexts.api.errors import OutcomeUnknown
 from context_node.storage.disk import SLOW_DISK_HELD_S, DiskWatch
+from support.api.service_calls import append
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, run
+from support.nodes.in_process import NodeLife, run
 
 
 def test_a_disk_is_slow_after_many_slow_commits_and_not_after_one() -> None:

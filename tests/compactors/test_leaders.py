@@ -18,9 +18,10 @@ from context_node.contexts.api.requests import (
     ReadWindow,
 )
 from context_node.replication.shards import shard_for
+from support.api.service_calls import append
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import SHARDS, NodeLife, append, run
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 
 def now_ms() -> int:

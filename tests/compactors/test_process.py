@@ -3,10 +3,10 @@
 import asyncio
 from pathlib import Path
 
+from support.api.cluster_calls import download, send
 from support.compactors.endpoints import endpoint, silence
 from support.machine.waiting import until
-from support.nodes.cluster_calls import download, send
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 
 def talk(url: str, endpoint_url: str) -> None:

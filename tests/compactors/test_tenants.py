@@ -10,11 +10,11 @@ from context_node.backoff import Backoff
 from context_node.compactors import runner
 from context_node.security.api_keys import create_key
 from context_node.security.key_format import Scope
+from support.api.cluster_calls import call
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, Responder, chat, endpoint, json_responder
 from support.machine.waiting import until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 
 def failing_for(word: bytes, failure: Responder) -> Responder:

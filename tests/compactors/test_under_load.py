@@ -10,10 +10,10 @@ import pytest
 from aiohttp import web
 
 from context_node.contexts.api.requests import Append, ReadWindow
+from support.api.service_calls import message
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint
 from support.machine.effort import examples
-from support.nodes.running_nodes import message
 
 CONTEXTS = 8
 APPENDS = examples(100_000)

@@ -9,7 +9,7 @@ from context_node.compactors.calls import RunError
 from context_node.config.settings import EmbeddingOptions
 from context_node.embeddings.model import LocalModel
 from support.nodes.clusters import until
-from support.nodes.served_nodes import served
+from support.nodes.in_process import served
 
 ANSWERS = {
     "What pet do they own?": "Bruno, our terrier, chewed through another leash.",

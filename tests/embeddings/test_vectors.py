@@ -11,12 +11,12 @@ from context_node.backoff import Backoff
 from context_node.embeddings import indexer
 from context_node.embeddings.model import MISSES_MAX, quantised
 from context_node.embeddings.store import FILE_NAME
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
+from support.machine.embedding_models import TopicModel, topic_model
 from support.machine.waiting import until as until_true
-from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.clusters import TestCluster, until
-from support.nodes.embedding_models import TopicModel, topic_model
-from support.nodes.restored_nodes import restore
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 DOG, TRAIN, SOUP = "Our terrier is called Bruno.", "The railway is closed.", "That broth was salty."
 
@@ -233,7 +233,10 @@ async def test_a_restored_backup_is_embedded_and_gives_the_same_results(tmp_path
         async with served(tmp_path / "old", embeddings=model.options()) as node:
             await node.chat("c", TRAIN, DOG, SOUP)
             assert await search(node, "puppy") == [2]
-            before, manifest = await node.ask("GET", path), await back_up(node.node, destination)
+            before, manifest = (
+                await node.ask("GET", path),
+                await back_up(node.node.service, destination),
+            )
         async with served(tmp_path / "new", embeddings=model.options()) as node:
             indexing = node.node.node.embeddings.indexer
             await until_true(lambda: not indexing.queued, "the empty node to be examined")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from support.clients.typescript_client import build_client, install, npm
 from support.machine.missing import skip_outside_ci
-from support.nodes.typescript_client import build_client, install, npm
 
 CHAT = Path(__file__).resolve().parents[2] / "examples/chat-nextjs"
 

@@ -6,8 +6,7 @@ import pytest
 
 from context_node.config.settings import HttpLimits
 from context_node.service.transfer import backups
-from support.nodes.node_tests import call_with_node
-from support.nodes.running_nodes import BY_HAND, NodeLife, life
+from support.nodes.in_process import BY_HAND, NodeLife, call_with_node, life
 
 
 @pytest.fixture(autouse=True)

@@ -17,15 +17,14 @@ from context_node.config.settings import ScrubOptions
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.health.conditions import NodeCondition
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
+from support.files.corrupt_files import node_with_corrupt_file, with_image
+from support.files.stored_files import attach, content, digest, read_file, readable, stored_bytes
 from support.machine.minio import BUCKET, Minio, running_minio
-from support.nodes.backed_up_nodes import back_up, in_memory
 from support.nodes.clusters import TestCluster, until
-from support.nodes.contextstore_process import run_command, running_node
-from support.nodes.corrupt_files import node_with_corrupt_file, with_image
-from support.nodes.http_api import http_api
-from support.nodes.restored_nodes import restore
-from support.nodes.running_nodes import NodeLife, life
-from support.nodes.stored_files import attach, content, digest, read_file, readable, stored_bytes
+from support.nodes.in_process import NodeLife, http_api, life
+from support.nodes.processes import run_command, running_node
 
 pytestmark = pytest.mark.slow
 
@@ -198,15 +197,15 @@ async def test_a_backup_lacks_only_the_corrupt_file_and_gets_it_after_the_repair
         await attach(node, name, file)
     await move(node)
     await damage(bucket, photo, flipped(2 * FRAME))  # The backup has its first page by then.
-    await back_up(node, destination)
-    partial = await back_up(node, destination)
+    await back_up(node.service, destination)
+    partial = await back_up(node.service, destination)
     await attach(node, "a", photo)
     asked: set[object] = set()
 
     async def note(query: object) -> None:
         asked.add(getattr(query, "digest", None))
 
-    complete = await back_up(node, destination, note)
+    complete = await back_up(node.service, destination, note)
 
     assert partial.corrupt_files == [CorruptFile("a", digest(photo).hex())]
     assert [one.is_sound for one in await list_entries(destination)] == [False, False, True]

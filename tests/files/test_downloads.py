@@ -5,10 +5,9 @@ import pytest
 from context_node.http.handlers.media import byte_range
 from context_node.http.middlewares import Deadlines
 from contextstore import AsyncStore, NotFound
+from support.files.stored_files import attach, content, digest, stored_bytes
 from support.media import b64
-from support.nodes.http_api import http_api
-from support.nodes.running_nodes import NodeLife
-from support.nodes.stored_files import attach, content, digest, stored_bytes
+from support.nodes.in_process import NodeLife, http_api
 
 
 @pytest.mark.parametrize(

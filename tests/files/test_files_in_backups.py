@@ -15,10 +15,11 @@ from context_node.backup.resharding import plan_restore, restore_id
 from context_node.cli.backup.creation import FileSource
 from context_node.contexts.api.errors import Unprocessable
 from context_node.contexts.api.requests import Fork
-from support.nodes.backed_up_nodes import back_up, in_memory
-from support.nodes.restored_nodes import restore
-from support.nodes.running_nodes import NodeLife, append, life
-from support.nodes.stored_files import attach, content, digest, readable, stored_bytes
+from support.api.service_calls import append
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
+from support.files.stored_files import attach, content, digest, readable, stored_bytes
+from support.nodes.in_process import NodeLife, life
 
 
 async def digests_in(destination: Destination, manifest: Manifest) -> set[bytes]:
@@ -34,7 +35,7 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     await attach(node, "a", first)
     await attach(node, "gone", purged)
     await attach(node, "open", draft, id="m", open=True)
-    await back_up(node, destination)
+    await back_up(node.service, destination)
     await append(node.service, "a")
     await attach(node, "a", second)
     await attach(node, "open", final, id="m", open=True)
@@ -44,10 +45,10 @@ async def test_backups_add_only_new_files_and_restore_into_other_shards(
     async def note(query: object) -> None:
         asked.append(getattr(query, "digest", None))
 
-    await back_up(node, destination, note)
+    await back_up(node.service, destination, note)
     assert set(asked) == {None, digest(second), digest(final)}
     await node.service.forks.fork_context("a", Fork(1), "fork")
-    manifest = await back_up(node, destination)
+    manifest = await back_up(node.service, destination)
     assert await digests_in(destination, manifest) == set(map(digest, (first, second, final)))
 
     other = await life(tmp_path / "other", shards=3).start()
@@ -67,14 +68,14 @@ async def test_the_file_of_an_erased_message_leaves_with_its_last_copy_and_the_n
     await attach(node, "a", erased, kept)
     await attach(node, "a", kept)
     await node.service.forks.fork_context("a", Fork(), "fork")
-    await back_up(node, destination)
+    await back_up(node.service, destination)
     await node.service.erasures.erase_message("a", 1)
     assert await readable(node.service, "fork", erased, kept) == [erased, kept]
     await node.service.erasures.erase_message("fork", 1)
 
     assert await readable(node.service, "fork", erased, kept) == [kept]
     assert await stored_bytes(node) == len(kept)
-    shard = (await back_up(node, destination)).shards[0]
+    shard = (await back_up(node.service, destination)).shards[0]
     objects = [await read_rows(destination, one) for layer in shard.layers for one in layer]
     assert {chunk[0] for one in objects for part in one for chunk in part.chunks} == {digest(kept)}
 
@@ -84,7 +85,7 @@ async def test_a_restore_refuses_a_file_that_does_not_match_its_hash(
 ) -> None:
     destination, photo = in_memory(), content(0.5)
     await attach(node, "a", photo)
-    manifest = await back_up(node, destination)
+    manifest = await back_up(node.service, destination)
     other = await life(tmp_path / "other", shards=1).start()
     await other.service.backups.begin_restore(restore_id(manifest), [])
     (_, part), _ = [one async for one in (await plan_restore(destination, manifest, 1)).parts()]

@@ -10,11 +10,11 @@ from context_node.backup.destination import Destination, open_destination
 from context_node.contexts.api.errors import Unavailable
 from context_node.service.files import files as file_operations
 from context_node.service.files.upkeep import object_name
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
+from support.files.stored_files import attach, content, digest, read_file, readable, stored_bytes
 from support.machine.minio import BUCKET, Minio, running_minio
-from support.nodes.backed_up_nodes import back_up, in_memory
-from support.nodes.restored_nodes import restore
-from support.nodes.running_nodes import NodeLife, life
-from support.nodes.stored_files import attach, content, digest, read_file, readable, stored_bytes
+from support.nodes.in_process import NodeLife, life
 
 pytestmark = pytest.mark.slow
 
@@ -57,7 +57,7 @@ async def test_the_life_of_files_in_a_bucket(
     assert await read_file(node.service, "b", digest(photo), 5, 9) == photo[5:9]
 
     destination, other = in_memory(), await life(tmp_path / "other", shards=2).start()
-    await restore(other.service, destination, await back_up(node, destination))
+    await restore(other.service, destination, await back_up(node.service, destination))
     assert await readable(other.service, "a", early, photo) == [early, photo]
     await other.stop()
 

@@ -19,11 +19,9 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Fork
 from context_node.contexts.shard.file_state import CHUNK_BYTES
+from support.api.service_calls import append
 from support.disks.stored_text import files_with
-from support.machine.virtual_time import InlineWorker, run_virtually
-from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import NodeLife, append, options
-from support.nodes.stored_files import (
+from support.files.stored_files import (
     attach,
     command,
     content,
@@ -32,6 +30,9 @@ from support.nodes.stored_files import (
     readable,
     stored_bytes,
 )
+from support.machine.virtual_time import InlineWorker, run_virtually
+from support.nodes.clusters import TestCluster, cluster_admin, until
+from support.nodes.in_process import NodeLife, options
 
 
 async def test_a_content_is_stored_once_and_counts_for_each_context(node: NodeLife) -> None:

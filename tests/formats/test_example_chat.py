@@ -14,9 +14,9 @@ import pytest
 
 from formats.provider import Answer, Provider, Request, running, tool_loop
 from formats.validators.installation import PYTHON
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, running_node, running_process
+from support.nodes.processes import RunningNode, running_node, running_process
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/chat-python/chat.py"
 WORDS = "It is 21 degrees and sunny."

@@ -11,10 +11,10 @@ import pytest
 
 from formats.provider import Provider, running
 from formats.validators.installation import MODULES, NODE, PYTHON
+from support.api.cluster_calls import send
+from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci
-from support.nodes.cluster_calls import send
-from support.nodes.contextstore_process import RunningNode, clean_environment, running_node
-from support.nodes.typescript_client import CLIENT, build_client
+from support.nodes.processes import RunningNode, clean_environment, running_node
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 500.0

@@ -10,7 +10,7 @@ from context_node.formats import FORMATS, write_history, write_window
 from formats.test_writer import Caller
 from formats.validators import Submission, validate_all
 from support.formats.stored_messages import stored
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 Json = dict[str, Any]
 

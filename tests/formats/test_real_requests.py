@@ -8,7 +8,7 @@ from formats.apps import ai_sdk_app, python_app
 from formats.apps.recorded import recorded
 from formats.provider import running
 from formats.validators.processes import Process
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 pytestmark = pytest.mark.usefixtures("installed_validators")
 

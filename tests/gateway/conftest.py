@@ -9,7 +9,7 @@ import contextstore
 from context_node.security.api_keys import Scope, create_key
 from support.gateway.gateways import Gateway, running_gateway
 from support.gateway.model_server import Model, running_model
-from support.nodes.contextstore_process import RunningNode, running_node
+from support.nodes.processes import RunningNode, running_node
 
 collect_ignore = ["sdks"]
 """Those programs run in environments of their own, see `test_sdks.py`."""

@@ -24,9 +24,9 @@ from support.gateway.gateways import (
     user,
 )
 from support.gateway.model_server import KEY, Json, Model, Step, call, end, text
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import COMMAND, RunningNode, running_node, running_process
+from support.nodes.processes import COMMAND, RunningNode, running_node, running_process
 
 BROKEN: dict[str, list[Step]] = {
     "ends early": [],

@@ -7,7 +7,7 @@ import pytest
 from context_gateway.protocol.chunks import as_overflow, listed_limit
 from support.gateway.gateways import WEATHER, Gateway, error_of, running_gateway
 from support.gateway.model_server import Model, running_model
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 
 def question(number: int) -> str:

@@ -16,7 +16,7 @@ from support.gateway.gateways import (
     user,
 )
 from support.gateway.model_server import Json, Model, call, chunk, end, text
-from support.nodes.contextstore_process import RunningNode
+from support.nodes.processes import RunningNode
 
 PDF = {
     "type": "input_file",

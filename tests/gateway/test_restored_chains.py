@@ -8,7 +8,7 @@ import pytest
 from support.gateway.gateways import running_gateway
 from support.gateway.model_server import Model, running_model
 from support.media import png
-from support.nodes.contextstore_process import run_command, running_node
+from support.nodes.processes import run_command, running_node
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from support.machine.effort import EFFORT
 from support.machine.environments import PYTHON_SDKS, ROOT, Environment
 from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
-from support.nodes.contextstore_process import RunningNode, clean_environment
+from support.nodes.processes import RunningNode, clean_environment
 
 pytestmark = pytest.mark.slow
 

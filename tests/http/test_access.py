@@ -13,8 +13,9 @@ from context_node.http.auth import Hosts
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.security.key_format import Scope
 from context_node.service.contexts.writes import derived_id
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import Api, http_api
+from support.api.controlled_service import ControlledService
+from support.api.http_api import Api
+from support.nodes.in_process import http_api
 
 SECRETS = {name: f"cs_{name}_" + name * 12 for name in ("reader", "writer", "admin")}
 ENTRIES = [

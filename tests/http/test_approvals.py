@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 WINDOW = "/v1/contexts/c1/context"
 QUESTION = {"role": "user", "content": "Pay for it."}

@@ -13,8 +13,9 @@ import zstandard
 
 from context_node.config.settings import HttpLimits
 from context_node.http.schema import parsing
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import JSON, Api, http_api
+from support.api.controlled_service import ControlledService
+from support.api.http_api import JSON, Api
+from support.nodes.in_process import http_api
 
 MESSAGES = "/v1/contexts/c1/messages?create=true"
 TEXT = {"role": "user", "parts": [{"type": "text", "text": "hi"}]}

@@ -11,7 +11,8 @@ from context_node.contexts.api.errors import Overloaded
 from context_node.contexts.apply import switches
 from context_node.replication.replica import Replica
 from context_node.replication.shards import NotShardLeader
-from support.nodes.http_api import Api, Response, http_api
+from support.api.http_api import Api, Response
+from support.nodes.in_process import http_api
 
 CHAT = "/v1/contexts/c"
 

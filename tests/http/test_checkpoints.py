@@ -13,7 +13,7 @@ import pytest
 from context_node import formats
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints
 from support.contexts.rendered_windows import patched
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 Json = dict[str, Any]
 

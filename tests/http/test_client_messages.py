@@ -10,7 +10,7 @@ from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.parsing import new_message, parse_message, read_message, text_message
-from support.nodes.http_api import http_api
+from support.nodes.in_process import http_api
 
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": '{"q":"x"}'}}
 PARTS = [{"type": "text", "text": "hi"}]

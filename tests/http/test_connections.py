@@ -13,9 +13,10 @@ from context_node.config.settings import HttpLimits
 from context_node.http import server
 from context_node.http.server import HEADERS_BYTES_MAX
 from context_node.server.process import CONNECTIONS_MIN, connections_within
+from support.api.controlled_service import ControlledService
+from support.api.http_api import RAW_TIMEOUT_S, Api, has_responses
 from support.machine.waiting import until
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
+from support.nodes.in_process import http_api
 
 REQUEST = b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n\r\n"
 HALF = REQUEST[:20]

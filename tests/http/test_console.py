@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from context_node.http.handlers import health
+from support.clients.typescript_client import install, npm
 from support.machine.missing import skip_outside_ci
-from support.nodes.http_api import http_api
-from support.nodes.typescript_client import install, npm
+from support.nodes.in_process import http_api
 
 CONSOLE = Path(__file__).resolve().parents[2] / "console"
 COMPRESSED_BYTES_MAX = 200_000

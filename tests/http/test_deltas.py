@@ -29,10 +29,10 @@ from context_node.service.appends.deltas import Deltas
 from context_node.service.history import hot_rows
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from contextstore.core.following import Lines
+from support.api.http_api import Api, Response, appended
 from support.contexts.growing_forms import FORMS
 from support.machine.effort import examples
-from support.nodes.http_api import Api, Response, http_api
-from support.nodes.node_service import appended
+from support.nodes.in_process import http_api
 
 PIECES = [
     " word",

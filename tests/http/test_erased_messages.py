@@ -5,7 +5,8 @@ from typing import Any
 import msgspec
 
 from context_node import formats
-from support.nodes.http_api import Api, http_api
+from support.api.http_api import Api
+from support.nodes.in_process import http_api
 
 CHAT = "/v1/contexts/chat"
 SECRET = "my card is 4242"

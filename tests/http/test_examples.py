@@ -13,9 +13,10 @@ from context_node.config.settings import ClusterOptions
 from context_node.http.app import all_routes
 from context_node.http.openapi import EXAMPLES, Example, load_examples
 from context_node.http.routing import Route
-from support.nodes.clusters import SECRET, free_port
-from support.nodes.http_api import Api, http_api
-from support.nodes.running_nodes import life
+from support.api.http_api import Api
+from support.machine.ports import free_port
+from support.nodes.clusters import SECRET
+from support.nodes.in_process import http_api, life
 
 ROUTES = {route.name: route for route in all_routes()}
 BINARY = {

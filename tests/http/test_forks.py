@@ -11,10 +11,10 @@ import pytest
 from context_node.contexts.api.requests import Fork
 from context_node.replication.shards import shard_for
 from context_node.service.transfer import forks
+from support.api.http_api import text
+from support.api.service_calls import append, history, list_ids
 from support.disks.stored_text import packed_rows
-from support.nodes.node_service import node_api, text
-from support.nodes.running_nodes import SHARDS, append, history, life, list_ids
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import SHARDS, Served, life, node_api, served
 
 ELSEWHERE = next(one for one in "abcdef" if shard_for(one, SHARDS) != shard_for("c1", SHARDS))
 TOOL = {"name": "find", "input_schema": {"type": "object"}}

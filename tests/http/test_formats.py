@@ -8,7 +8,7 @@ import pytest
 
 from context_node.formats import FORMATS
 from context_node.http.schema import responses
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 WINDOW = "/v1/contexts/c1/context"
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": "{}"}}

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.shard import hiding
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 CHAT = "/contexts/c"
 SECRET = "My password is swordfish."

@@ -20,9 +20,9 @@ from context_node.messages.file_stubs import SIGN
 from context_node.service.preparation import prepare_all
 from context_node.service.windows import window_reads
 from context_node.tokens.media import measure
+from support.api.http_api import Api, Response
 from support.media import b64, mp3, pdf, png
-from support.nodes.http_api import Api, Response
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 CHAT = "/v1/contexts/c1"
 Json = dict[str, Any]

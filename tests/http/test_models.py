@@ -8,9 +8,9 @@ import pytest
 from context_node import tokens
 from context_node.formats.acceptance import model_named
 from context_node.tokens.rates import find_rates
+from support.api.http_api import Api
 from support.media import wav
-from support.nodes.http_api import Api
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 PATH = "/v1/contexts/c"
 TEXT = "Добрый день! Сколько стоит изменить оба билета, и где моя сумка 4711?"

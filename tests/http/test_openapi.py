@@ -13,7 +13,7 @@ from schemathesis.checks import CHECKS, load_all_checks
 
 from context_node.http import openapi
 from context_node.http.app import all_routes
-from support.nodes.contextstore_process import running_node
+from support.nodes.processes import running_node
 
 ROUTES = all_routes()
 DOCUMENT: dict[str, Any] = msgspec.json.decode(openapi.document(ROUTES, "0.0.0"))

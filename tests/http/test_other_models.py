@@ -8,8 +8,8 @@ import pytest
 from context_node import tokens
 from context_node.contexts.shard.commands import Defaults
 from context_node.service.preparation import defaults_for
-from support.nodes.http_api import Api
-from support.nodes.node_service import node_api
+from support.api.http_api import Api
+from support.nodes.in_process import node_api
 
 PATH = "/v1/contexts/c"
 QUESTIONS = [{"role": "user", "content": "A"}, {"role": "user", "content": "B"}]

@@ -9,7 +9,7 @@ from context_node.contexts.api.views import Frame
 from context_node.contexts.shard.open_messages import FOLLOWERS_MAX, OPEN_MS
 from context_node.http.handlers.streams import sse_envelope
 from context_node.http.tickets import EventIds
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 CHAT = "/contexts/c"
 

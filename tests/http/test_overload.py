@@ -23,9 +23,10 @@ from context_node.http import responses, server
 from context_node.replication.shards import NotShardLeader
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.telemetry.logs import ConsoleFormatter, JsonFormatter
+from support.api.controlled_service import ControlledService
+from support.api.http_api import Response
 from support.machine.waiting import until
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import Response, http_api
+from support.nodes.in_process import http_api
 
 KEYS = {name: f"cs_{name}_" + "x" * 43 for name in ("heavy", "other")}
 APPEND = {"message": {"role": "user", "content": "hello"}}

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from context_node.contexts.apply import patched_metadata
-from support.nodes.http_api import Api
-from support.nodes.node_service import appended, node_api
+from support.api.http_api import Api, appended
+from support.nodes.in_process import node_api
 
 PATH = "/v1/contexts/c1"
 QUESTION = {"role": "user", "content": "Is it warm?"}

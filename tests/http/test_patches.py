@@ -8,9 +8,9 @@ import pytest
 
 from context_node.config.settings import HttpLimits
 from context_node.service.windows.rendering import RenderedWindow
+from support.api.http_api import appended, text
 from support.contexts.rendered_windows import patched
-from support.nodes.http_api import http_api
-from support.nodes.node_service import appended, node_api, text
+from support.nodes.in_process import http_api, node_api
 
 WINDOW, MESSAGES = "/v1/contexts/c1/context?format=anthropic", "/v1/contexts/c1/messages"
 STEP = {"message": text("And now?"), "window": {"format": "anthropic"}}

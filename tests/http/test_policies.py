@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from context_node.service.contexts import compactions
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 
 async def test_invalid_policies_are_rejected(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from context_node import tokens
 from context_node.service import policies
-from support.nodes.http_api import Api
-from support.nodes.node_service import appended, node_api
+from support.api.http_api import Api, appended
+from support.nodes.in_process import node_api
 
 PATH = "/v1/contexts/c"
 ORDER = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}

@@ -12,9 +12,10 @@ from context_node.contexts.api.errors import ArchiveUnavailable
 from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.service.history import HistoryReader
 from context_node.service.search.searcher import Searcher
+from support.api.http_api import Api
 from support.contexts.recalls import blocks
 from support.contexts.window_rules import check_window
-from support.nodes.http_api import Api, http_api
+from support.nodes.in_process import http_api
 
 CHAT = "/v1/contexts/c"
 KEY = "cs_write_" + "k" * 43

@@ -13,11 +13,11 @@ from context_node.replication.shards import shard_for
 from context_node.security.api_keys import KeyRing, create_key
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
-from support.nodes.backed_up_nodes import in_memory
+from support.api.http_api import Api
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
 from support.nodes.clusters import TestCluster, until
-from support.nodes.http_api import Api, http_api
-from support.nodes.restored_nodes import back_up, restore
-from support.nodes.running_nodes import NodeLife, life
+from support.nodes.in_process import NodeLife, http_api, life
 
 SECRET, QUESTION = "The code of my locker is zq4711.", "Which code opens my locker?"
 ALLERGY = "I am allergic to peanuts."

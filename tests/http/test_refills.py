@@ -11,7 +11,7 @@ from context_node.http.schema.responses import exported_fields
 from context_node.security.api_keys import KeyRing, create_key
 from context_node.security.key_format import Scope
 from context_node.service.windows import refills
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 LARGE = {"model": "gpt-5.2", "token_budget": 3_000}
 SMALL = {"model": "gpt-4", "token_budget": 500}

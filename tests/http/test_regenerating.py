@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 CHAT = "/contexts/c"
 

@@ -11,7 +11,8 @@ import pytest
 from context_node.config.settings import HttpLimits
 from context_node.http import calls, server
 from context_node.security.api_keys import KeyRing, keys_from_environment
-from support.nodes.http_api import RAW_TIMEOUT_S, Api, has_responses, http_api
+from support.api.http_api import RAW_TIMEOUT_S, Api, has_responses
+from support.nodes.in_process import http_api
 
 KEY = "cs_writer_" + "w" * 43
 START = b"POST /v1/contexts/c1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Encoding: gzip\r\n"

@@ -17,11 +17,11 @@ from typing import Any
 import aiohttp
 import pytest
 
+from support.api.http_api import JSON
 from support.machine.effort import EFFORT
 from support.media import b64, png
-from support.nodes.contextstore_process import running_node
-from support.nodes.http_api import JSON
-from support.nodes.served_nodes import served
+from support.nodes.in_process import served
+from support.nodes.processes import running_node
 
 pytestmark = [
     pytest.mark.slow,

@@ -2,8 +2,9 @@
 
 import re
 
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import Api, http_api
+from support.api.controlled_service import ControlledService
+from support.api.http_api import Api
+from support.nodes.in_process import http_api
 
 TEXT = {"role": "user", "parts": [{"type": "text", "text": "hi"}], "token_count": 1}
 

@@ -16,9 +16,10 @@ from context_node.http.openapi import examples_by_name
 from context_node.http.routing import Route
 from context_node.http.tickets import ACCESS_S
 from context_node.security.api_keys import KeyRing, keys_from_environment
-from support.nodes.clusters import SECRET, free_port
-from support.nodes.http_api import Api, http_api
-from support.nodes.running_nodes import life
+from support.api.http_api import Api
+from support.machine.ports import free_port
+from support.nodes.clusters import SECRET
+from support.nodes.in_process import http_api, life
 
 SCOPES = [
     "+".join(chosen)

@@ -17,10 +17,10 @@ from context_node.admission.scheduler import Admission, next_slice
 from context_node.admission.streams import FILE_BYTES, StreamBudget, StreamMemory
 from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
 from context_node.security.api_keys import KeyRing, create_key
+from support.api.http_api import Api
 from support.machine.waiting import until
 from support.media import b64, png
-from support.nodes.http_api import Api, http_api
-from support.nodes.node_service import node_api
+from support.nodes.in_process import http_api, node_api
 
 SSE = {"Accept": "text/event-stream"}
 CHAT = "/v1/contexts/c1"

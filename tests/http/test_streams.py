@@ -10,9 +10,10 @@ import msgspec
 import pytest
 
 from context_node.config.settings import HttpLimits
+from support.api.controlled_service import ControlledService
+from support.api.http_api import Api
 from support.machine.waiting import until
-from support.nodes.controlled_service import ControlledService
-from support.nodes.http_api import Api, http_api
+from support.nodes.in_process import http_api
 
 SSE = {"Accept": "text/event-stream"}
 STREAM = "/v1/contexts/c1/stream"

@@ -12,7 +12,7 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from context_node.telemetry.tracing import TracingError, create_tracer
-from support.nodes.contextstore_process import run_command, running_node
+from support.nodes.processes import run_command, running_node
 
 KEY = "cs_writer_" + "w" * 43
 TRACE_ID, PARENT_ID = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"

@@ -8,7 +8,7 @@ import pytest
 from context_node.contexts.api.usage import MODELS_MAX, Sums, TokenUsage, add_usage
 from context_node.formats.usage import read_counts
 from contextstore.core.messages import extract_messages
-from support.nodes.node_service import node_api
+from support.nodes.in_process import node_api
 
 PATH = "/v1/contexts/c1"
 

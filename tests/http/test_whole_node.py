@@ -8,7 +8,8 @@ import msgspec
 
 from context_node.contexts.api.views import ContextView
 from context_node.http.schema import responses
-from support.nodes.node_service import appended, node_api, text
+from support.api.http_api import appended, text
+from support.nodes.in_process import node_api
 
 SSE = {"Accept": "text/event-stream"}
 

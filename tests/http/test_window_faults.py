@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from support.nodes.http_api import Api
-from support.nodes.node_service import node_api
+from support.api.http_api import Api
+from support.nodes.in_process import node_api
 
 CONTEXT = "/v1/contexts/c1"
 

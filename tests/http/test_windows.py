@@ -11,7 +11,8 @@ import pytest
 
 from context_node.contexts.compaction.fitting import Fitting
 from context_node.service.windows import past_windows, window_reads
-from support.nodes.node_service import appended, node_api, text
+from support.api.http_api import appended, text
+from support.nodes.in_process import node_api
 
 
 async def test_w1_a_window_never_exceeds_its_budget_and_keeps_the_system_message(

@@ -9,13 +9,12 @@ from random import Random
 import pytest
 
 from contextstore import AsyncStore
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
 from support.machine.effort import seeds
-from support.nodes.backed_up_nodes import in_memory
+from support.mixed.mixed_memories import UserChats, tenant_of
 from support.nodes.clusters import TestCluster, until
-from support.nodes.http_api import http_api
-from support.nodes.mixed_memories import UserChats, tenant_of
-from support.nodes.restored_nodes import back_up, restore
-from support.nodes.running_nodes import NodeLife, life, run
+from support.nodes.in_process import NodeLife, http_api, life, run
 
 pytestmark = pytest.mark.generated
 

@@ -1,4 +1,4 @@
-"""The promises hold where features meet. `support.nodes.mixed_operations` has the operations."""
+"""The promises hold where features meet. `support.mixed.mixed_operations` has the operations."""
 
 import asyncio
 import sys
@@ -17,17 +17,17 @@ from hypothesis import strategies as st
 
 from context_node.replication import replica
 from contextstore import AsyncStore
+from support.api.http_api import Api, Response
+from support.archive.archived_nodes import archived_node
 from support.archive.postgres import postgres_server
+from support.backups.backed_up_nodes import back_up, in_memory
+from support.backups.restored_nodes import restore
 from support.compactors.endpoints import endpoint, silence
 from support.machine.effort import EFFORT, seeds
-from support.nodes.archived_nodes import archived_node
-from support.nodes.backed_up_nodes import in_memory
+from support.mixed.mixed_operations import POLICIES, Chats
+from support.mixed.mixed_summaries import SummarizedChats
 from support.nodes.clusters import TestCluster, until
-from support.nodes.http_api import Api, Response, http_api
-from support.nodes.mixed_operations import POLICIES, Chats
-from support.nodes.mixed_summaries import SummarizedChats
-from support.nodes.restored_nodes import back_up, restore
-from support.nodes.running_nodes import Clock, NodeLife, life, run
+from support.nodes.in_process import Clock, NodeLife, http_api, life, run
 from support.raft.entry_tape import EntryTape
 
 pytestmark = pytest.mark.generated

@@ -13,7 +13,7 @@ from support.gateway.gateways import Gateway, running_gateway
 from support.gateway.mixed_chats import LIMIT, Chats
 from support.gateway.model_server import Model, running_model
 from support.machine.effort import seeds
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
+from support.nodes.processes import RunningNode, run_command, running_node
 
 
 @contextmanager

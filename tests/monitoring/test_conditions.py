@@ -25,13 +25,12 @@ import pytest
 from context_node.health.cluster_view import ClusterView
 from context_node.health.headline import headline
 from context_operator.credentials.certificates import issue, make_authority
+from support.api.cluster_calls import call
 from support.archive.postgres import PostgresServer, postgres_server
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import clean_environment
-from support.nodes.grafana import Dashboard
-from support.nodes.plain_cluster import PlainNode, plain_cluster
-from support.nodes.prometheus import DOCS, Prometheus, program, prometheus
+from support.monitoring.grafana import Dashboard
+from support.monitoring.prometheus import DOCS, Prometheus, program, prometheus
+from support.nodes.processes import PlainNode, clean_environment, plain_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_tmpfs]
 

@@ -9,8 +9,9 @@ from prometheus_client import CollectorRegistry
 from context_node.contexts.api.requests import Append, Compact, Fork, PutContext
 from context_node.http.app import all_routes
 from context_node.server.metrics import Metrics, shard_metrics
-from support.nodes.node_lives import RANDOM_IDS, random_write
-from support.nodes.running_nodes import BY_HAND, NodeLife, append, life, message
+from support.api.service_calls import append, message
+from support.fault_runs.node_lives import RANDOM_IDS, random_write
+from support.nodes.in_process import BY_HAND, NodeLife, life
 
 
 async def total(node: NodeLife, name: str) -> float:

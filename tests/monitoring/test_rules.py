@@ -11,7 +11,7 @@ import yaml  # type: ignore[import-untyped]
 from context_node.health.conditions import NodeCondition
 from context_node.health.services import OutsideService
 from context_operator.resources import alerts
-from support.nodes.prometheus import ALERTS, program, rules
+from support.monitoring.prometheus import ALERTS, program, rules
 
 Values = Mapping[str, int | str]
 """By metric, with or without further labels: a constant, or samples in promtool's notation."""

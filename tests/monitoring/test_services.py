@@ -16,16 +16,16 @@ from context_node.health.cluster_view import ClusterView
 from context_operator.planning import service_health
 from context_operator.planning.observed import Observed
 from context_operator.resources.spec import parse_cluster
+from support.api.cluster_calls import call
 from support.archive.postgres import USER, postgres_server
 from support.compactors.endpoints import Asked, chat, endpoint
+from support.machine.embedding_models import TopicModel
 from support.machine.minio import ACCESS_KEY, BUCKET, SECRET_KEY, running_minio
 from support.machine.waiting import wait_until
 from support.media import png
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import run_command, running_node
-from support.nodes.embedding_models import TopicModel
-from support.nodes.grafana import Dashboard
-from support.nodes.prometheus import prometheus
+from support.monitoring.grafana import Dashboard
+from support.monitoring.prometheus import prometheus
+from support.nodes.processes import run_command, running_node
 
 KEY, WRONG = "the-key-of-the-models", "not-the-password"
 SERVICES = ("Archive", "Files", "Embeddings", "Summaries")

@@ -14,8 +14,8 @@ from context_node.backup.destination import open_destination
 from context_operator.planning import backup_status, job_state
 from context_operator.resources import backup_jobs
 from context_operator.resources.spec import parse_cluster
-from support.nodes.contextstore_process import clean_environment, running_node
-from support.nodes.corrupt_files import node_with_corrupt_file
+from support.files.corrupt_files import node_with_corrupt_file
+from support.nodes.processes import clean_environment, running_node
 
 NOW = "2030-01-01T00:00:00Z"
 

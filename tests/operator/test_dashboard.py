@@ -13,8 +13,8 @@ from context_operator.resources import alerts, dashboard, monitors
 from context_operator.resources.schedules import backup_age_s_max
 from context_operator.resources.spec import parse_cluster
 from support.machine.project_tools import TOOLS, tool
-from support.nodes.grafana import GREY, all_panels, rate_interval_s, show
-from support.nodes.prometheus import documented_config
+from support.monitoring.grafana import GREY, all_panels, rate_interval_s, show
+from support.monitoring.prometheus import documented_config
 
 ROOT = Path(__file__).resolve().parents[2]
 SHOWN = json.loads((ROOT / "helm/contextstore/dashboards/overview.json").read_text("utf-8"))

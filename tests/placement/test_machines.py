@@ -10,8 +10,16 @@ from hypothesis import strategies as st
 
 from context_node.placement.machines import can_replace
 from context_node.placement.model import ClusterInfo, NodeInfo, ShardInfo, Step
+from support.cluster.planned_cluster import (
+    SYSTEM,
+    Cluster,
+    cluster,
+    counts,
+    shard,
+    survives,
+    voters,
+)
 from support.machine.effort import examples
-from support.nodes.planned_cluster import SYSTEM, Cluster, cluster, counts, shard, survives, voters
 
 ANY_SHAPE = settings(max_examples=examples(100), suppress_health_check=[HealthCheck.too_slow])
 

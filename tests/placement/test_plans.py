@@ -11,7 +11,7 @@ from context_node.placement.model import (
     TransferLeader,
 )
 from context_node.placement.planner import TRANSFERS_MAX, plan
-from support.nodes.planned_cluster import (
+from support.cluster.planned_cluster import (
     MANY,
     SYSTEM,
     Cluster,

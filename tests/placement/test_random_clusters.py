@@ -12,8 +12,7 @@ from hypothesis import strategies as st
 from context_node.placement.min_cost_flow import Demand, spread
 from context_node.placement.model import ClusterInfo, NodeInfo, Promote
 from context_node.placement.planner import plan
-from support.machine.effort import examples
-from support.nodes.planned_cluster import (
+from support.cluster.planned_cluster import (
     SYSTEM,
     Cluster,
     cluster,
@@ -25,6 +24,7 @@ from support.nodes.planned_cluster import (
     voters,
     wanted_voters,
 )
+from support.machine.effort import examples
 
 pytestmark = pytest.mark.generated
 

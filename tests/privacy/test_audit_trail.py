@@ -12,8 +12,7 @@ from context_node.security.api_keys import KeyRing, create_key
 from context_node.security.key_format import Scope
 from context_node.storage.state import audit
 from contextstore import AccessDenied, AsyncStore
-from support.nodes.running_nodes import Clock
-from support.nodes.served_nodes import served
+from support.nodes.in_process import Clock, served
 
 
 def bytes_in(folder: Path) -> bytes:

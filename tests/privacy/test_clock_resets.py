@@ -13,9 +13,9 @@ from context_node.cli.commands import main
 from context_node.contexts.shard.audit import AuditFilter
 from context_node.health.conditions import NodeCondition
 from context_node.service.contexts import clock_resets
+from support.api.service_calls import append, list_ids
 from support.machine.waiting import until
-from support.nodes.running_nodes import Clock, append, list_ids
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Clock, Served, served
 
 YEAR_MS = 365 * 86_400_000
 

@@ -19,8 +19,8 @@ from context_node.security.key_format import Scope
 from context_node.service.privacy import message_erasures
 from context_node.tokens.counting import CACHE
 from contextstore import AsyncStore
-from support.nodes.running_nodes import BY_HAND, append, history
-from support.nodes.served_nodes import served
+from support.api.service_calls import append, history
+from support.nodes.in_process import BY_HAND, served
 
 
 async def test_h8_an_erasure_lists_the_forks_that_keep_the_message(tmp_path: Path) -> None:

@@ -21,9 +21,9 @@ from context_node.contexts.shard.audit import NO_ACTOR, Actor, AuditEvent, Audit
 from context_node.service.transfer import backups
 from context_node.storage.state import audit
 from contextstore import AsyncStore, ContextStoreError
+from support.api.service_calls import history
 from support.disks.restored_shard import parts, talk
-from support.nodes.running_nodes import Clock, history
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Clock, Served, served
 
 
 @pytest.fixture(autouse=True)

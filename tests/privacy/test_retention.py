@@ -11,8 +11,8 @@ from context_node.contexts.shard.commands import Purge, Rules
 from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
 from context_node.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
-from support.nodes.running_nodes import append
-from support.nodes.served_nodes import Served, served
+from support.api.service_calls import append
+from support.nodes.in_process import Served, served
 
 HOUR_MS = 3_600_000
 POLICY = {"strategy": "last_n"}

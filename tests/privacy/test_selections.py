@@ -14,7 +14,7 @@ from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.audit import Actor
 from context_node.service.privacy import selections
 from contextstore import AsyncStore
-from support.nodes.served_nodes import Served, served
+from support.nodes.in_process import Served, served
 
 ANA = {"metadata": {"user": "ana"}}
 OTHER = {"metadata": {"user": "bob"}}

@@ -7,8 +7,9 @@ import pytest
 from context_node.backup.pages import Query, RowsQuery
 from context_node.contexts.api.requests import Fork
 from context_node.service.transfer import backups
-from support.nodes.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
-from support.nodes.running_nodes import append, life
+from support.api.service_calls import append
+from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
+from support.nodes.in_process import life
 
 
 async def test_a_backup_has_no_rows_from_before_an_erasure_during_its_run(
@@ -25,7 +26,7 @@ async def test_a_backup_has_no_rows_from_before_an_erasure_during_its_run(
             erased.append(await node.service.erasures.erase_message("fork", 1))
 
     destination = in_memory()
-    manifest = await back_up(node, destination, erase_after_first_page)
+    manifest = await back_up(node.service, destination, erase_after_first_page)
 
     assert erased and await backup_rows(destination, manifest) == await node_rows(node)
     await node.stop()

@@ -11,8 +11,9 @@ from context_node.contexts.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.privacy import expiry
 from context_node.service.privacy.selections import FIRST_PAGE, Selector
+from support.api.service_calls import append, list_ids
 from support.nodes.clusters import TestCluster, cluster_admin, until
-from support.nodes.running_nodes import Clock, append, list_ids, run
+from support.nodes.in_process import Clock, run
 
 pytestmark = pytest.mark.slow
 

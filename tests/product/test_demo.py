@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from support.nodes.contextstore_process import clean_environment
+from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[2]
 SAMPLE = ROOT / "bench" / "sample_conversations.jsonl"

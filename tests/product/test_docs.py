@@ -12,11 +12,11 @@ import pytest
 
 from context_node.compactors.replacements import read_replacement
 from context_node.http.responses import ERROR_STATUS
+from support.api.cluster_calls import download, send
 from support.machine.missing import skip_outside_ci
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import download, send
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import RunningNode, clean_environment, running_node
+from support.nodes.processes import RunningNode, clean_environment, running_node
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import send
 from support.machine.project_tools import tool
 from support.machine.quick_start import follow_quick_start
-from support.nodes.cluster_calls import send
-from support.nodes.contextstore_process import clean_environment, running_process
+from support.nodes.processes import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
 

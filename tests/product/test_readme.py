@@ -5,7 +5,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from support.nodes.contextstore_process import clean_environment, running_process
+from support.nodes.processes import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")

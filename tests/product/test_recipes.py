@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from support.nodes.contextstore_process import RunningNode, clean_environment, running_node
+from support.nodes.processes import RunningNode, clean_environment, running_node
 
 USING = Path(__file__).resolve().parents[2] / "docs/using"
 RECIPES = {

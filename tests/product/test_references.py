@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from support.nodes.contextstore_process import clean_environment
+from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILT = {"build", "dist", "site", "data", "node_modules", "target", ".venv", ".git"}

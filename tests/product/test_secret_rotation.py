@@ -11,10 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
-from support.nodes.three_processes import is_replicated, three_nodes
+from support.nodes.processes import (
+    FAST,
+    RunningNode,
+    is_replicated,
+    run_command,
+    running_node,
+    three_nodes,
+)
 
 
 def stream_status(node: RunningNode, ticket: str) -> int:

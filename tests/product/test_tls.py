@@ -9,10 +9,9 @@ import pytest
 
 from context_operator.credentials.certificates import issue, make_authority
 from context_operator.resources.tls import Pair
+from support.api.cluster_calls import call
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call
-from support.nodes.contextstore_process import run_command
-from support.nodes.three_processes import three_nodes
+from support.nodes.processes import run_command, three_nodes
 
 NOW = datetime.now(UTC)
 AUTHORITY = make_authority("test", NOW)

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call
+from support.contexts import next_version
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes import next_version
-from support.nodes.cluster_calls import FAST, call
-from support.nodes.clusters import free_port
-from support.nodes.contextstore_process import COMMAND, RunningNode, run_command, running_process
+from support.nodes.processes import COMMAND, FAST, RunningNode, run_command, running_process
 
 NEXT = (sys.executable, next_version.__file__)
 NAMES = ("n1", "n2", "n3")

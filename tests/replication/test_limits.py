@@ -11,9 +11,10 @@ from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import open_second_connection
+from support.api.service_calls import append, history, message, message_texts
 from support.machine.tokenizers import preload
 from support.machine.waiting import until
-from support.nodes.running_nodes import BY_HAND, append, history, life, message, message_texts, run
+from support.nodes.in_process import BY_HAND, life, run
 
 
 def test_s2_a_full_queue_refuses_writes_at_once_and_loses_none(tmp_path: Path) -> None:

@@ -15,9 +15,9 @@ from context_node.contexts.window import extents
 from context_node.replication import replica
 from context_node.replication.maintenance.context_cache import context_bytes
 from context_node.storage.state import prepared_rows
+from support.api.service_calls import append
 from support.machine.waiting import until
-from support.nodes.running_nodes import BY_HAND, append
-from support.nodes.served_nodes import served
+from support.nodes.in_process import BY_HAND, served
 from support.raft.entry_tape import EntryTape
 
 COUNT = 2 * LONG_ITEMS

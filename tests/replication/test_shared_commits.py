@@ -8,7 +8,8 @@ import pytest
 
 from context_node.replication import engine
 from context_node.server.options import NodeOptions
-from support.nodes.running_nodes import NodeLife, append, run
+from support.api.service_calls import append
+from support.nodes.in_process import NodeLife, run
 
 
 async def joined(node: NodeLife, context_id: str) -> None:

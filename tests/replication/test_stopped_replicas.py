@@ -16,8 +16,9 @@ from context_node.raft import MessageKind
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD, host_node, shard_for
 from context_node.server.metrics import node_metrics
+from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, history, message_texts, run
+from support.nodes.in_process import NodeLife, run
 from support.raft.raft_messages import message as raft_message
 
 SHARDS = 4

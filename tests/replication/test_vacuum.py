@@ -12,9 +12,10 @@ from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append, PutContext
 from context_node.replication.maintenance import vacuum
 from context_node.storage.log.log_store import LogStore
+from support.api.service_calls import append, history, list_ids, message
 from support.disks.stored_text import files_with, fragments_in, packed_rows
 from support.machine.waiting import until
-from support.nodes.running_nodes import BY_HAND, append, history, life, list_ids, message, run
+from support.nodes.in_process import BY_HAND, life, run
 
 
 @pytest.mark.parametrize("late", [False, True])

@@ -9,12 +9,12 @@ import pytest
 from context_node._native import hash_words
 from context_node.contexts.api.requests import PutContext
 from context_node.contexts.api.searches import bare_hit
+from support.api.service_calls import append
+from support.archive.archived_nodes import archived_node
 from support.archive.postgres import PostgresServer, postgres_server
 from support.disks.stored_text import files_with
-from support.nodes.archived_nodes import archived_node
-from support.nodes.contextstore_process import run_command
-from support.nodes.http_api import http_api
-from support.nodes.running_nodes import append, life
+from support.nodes.in_process import http_api, life
+from support.nodes.processes import run_command
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,9 @@ import pytest
 
 from context_node.contexts.api.requests import PolicyChoice, PutContext
 from context_node.contexts.api.searches import Recall
+from support.api.service_calls import append, everything
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, everything
+from support.nodes.in_process import NodeLife
 
 pytestmark = pytest.mark.slow
 

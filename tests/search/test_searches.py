@@ -21,10 +21,12 @@ from context_node.search.words import stems
 from context_node.service.search import searcher, searches
 from context_node.service.service import Service
 from context_node.storage.state.prepared_rows import Words, words_of
+from support.api.service_calls import append, list_ids, message
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import folder, outcome, random_step, restore
 from support.disks.stored_text import files_with
 from support.nodes.clusters import TestCluster
-from support.nodes.restored_nodes import back_up, folder, outcome, random_step, restore
-from support.nodes.running_nodes import BY_HAND, NodeLife, append, life, list_ids, message
+from support.nodes.in_process import BY_HAND, NodeLife, life
 
 SECRET = "zebraquokka"
 INDEXED = hash_words([SECRET])[1]

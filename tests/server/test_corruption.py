@@ -13,8 +13,8 @@ from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
 from support.fault_runs.corruption_run import damage_nodes
 from support.machine.effort import EFFORT
-from support.nodes.contextstore_process import RunningNode, run_command, running_node
-from support.nodes.running_nodes import run
+from support.nodes.in_process import run
+from support.nodes.processes import RunningNode, run_command, running_node
 
 LONG = random.Random(1).randbytes(10_000).hex()
 """Its end has a page of its own, even compressed."""

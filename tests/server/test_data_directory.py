@@ -6,16 +6,8 @@ import apsw
 import pytest
 
 from context_node.storage.errors import StorageCorrupt, StorageFailed
-from support.nodes.running_nodes import (
-    NodeLife,
-    append,
-    history,
-    life,
-    list_ids,
-    message_texts,
-    options,
-    run,
-)
+from support.api.service_calls import append, history, list_ids, message_texts
+from support.nodes.in_process import NodeLife, life, options, run
 
 
 def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:

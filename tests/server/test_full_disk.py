@@ -17,12 +17,13 @@ from context_node.contexts.shard.commands import AppendMessages, Defaults, Rules
 from context_node.contexts.shard.prepared_messages import prepare_message
 from context_node.server import health
 from context_node.storage.disk import SMALL_RESERVE_BYTES
+from support.api.service_calls import append, list_ids, message
 from support.disks.measured_disks import FilledDisk, watched
 from support.disks.small_disk import mounted, small_disk
+from support.files.stored_files import attach, readable
 from support.machine.waiting import until
 from support.nodes.clusters import TestCluster
-from support.nodes.running_nodes import NodeLife, append, life, list_ids, message, run
-from support.nodes.stored_files import attach, readable
+from support.nodes.in_process import NodeLife, life, run
 
 __all__ = ["small_disk"]
 

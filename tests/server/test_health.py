@@ -10,10 +10,11 @@ from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.server import health
 from context_node.storage.errors import DiskFull
+from support.api.service_calls import append, history, message_texts
 from support.disks.measured_disks import FilledDisk, watched
 from support.disks.small_disk import small_disk
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, append, history, life, message_texts, run
+from support.nodes.in_process import NodeLife, life, run
 
 __all__ = ["small_disk"]
 

@@ -18,8 +18,9 @@ from context_node.server.options import (
 )
 from context_node.tokens.cache import BUILD_PERCENT
 from context_node.tokens.vocabularies import VOCABULARIES
+from support.api.service_calls import append
 from support.machine.waiting import until
-from support.nodes.running_nodes import append, life, run
+from support.nodes.in_process import life, run
 
 V1 = "5:cpu,cpuacct:/other\n4:memory:/pod/box\n0::/\n"
 V1_UNLIMITED = 9223372036854771712

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from context_node.contexts.api.views import ContextView
+from support.api.service_calls import everything
+from support.fault_runs.node_lives import random_write
 from support.machine.effort import seeds
 from support.machine.waiting import until
-from support.nodes.node_lives import random_write
-from support.nodes.running_nodes import BY_HAND, NodeLife, everything, life, run
+from support.nodes.in_process import BY_HAND, NodeLife, life, run
 from support.raft.entry_tape import EntryTape
 
 STEPS = 150

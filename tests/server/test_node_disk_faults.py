@@ -18,27 +18,15 @@ from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloade
 from context_node.contexts.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.server.node import PROBE_BYTES
 from context_node.storage.errors import DiskFull, StorageFailed
+from support.api.service_calls import append, everything, history, list_ids, message, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.small_disk import small_disk
+from support.fault_runs.node_lives import Figures, Fleet
 from support.machine.effort import seeds
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.machine.waiting import until, wait_until
-from support.nodes.contextstore_process import clean_environment, running_node
-from support.nodes.node_lives import Figures, Fleet
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    NodeLife,
-    append,
-    everything,
-    history,
-    life,
-    list_ids,
-    message,
-    message_texts,
-    options,
-    run,
-)
+from support.nodes.in_process import BY_HAND, EAGER, NodeLife, life, options, run
+from support.nodes.processes import clean_environment, running_node
 
 __all__ = ["small_disk"]
 

@@ -1,10 +1,10 @@
-"""H1, H3, H4, W5 of a whole node whose power is cut: see `support.nodes.node_lives`.
+"""H1, H3, H4, W5 of a whole node whose power is cut: see `support.fault_runs.node_lives`.
 `bench/faults/crash.py` runs the same for longer."""
 
 import pytest
 
 from context_node.storage.sqlite import Synchronous
-from support.nodes.node_lives import Figures, power_cuts, seeds_that_break
+from support.fault_runs.node_lives import Figures, power_cuts, seeds_that_break
 
 pytestmark = pytest.mark.crash
 

@@ -27,18 +27,8 @@ from context_node.contexts.api.requests import (
 from context_node.contexts.shard.commands import PutPolicyCommand
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.service import Service
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    append,
-    everything,
-    history,
-    life,
-    list_ids,
-    message,
-    message_texts,
-    run,
-)
+from support.api.service_calls import append, everything, history, list_ids, message, message_texts
+from support.nodes.in_process import BY_HAND, EAGER, life, run
 
 CALL: dict[str, Any] = {
     "type": "tool_call",

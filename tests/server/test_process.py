@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from support.api.cluster_calls import call, download, send
 from support.machine.waiting import wait_until
-from support.nodes.cluster_calls import call, download, send
-from support.nodes.contextstore_process import (
+from support.nodes.processes import (
     COMMAND,
     RunningNode,
     clean_environment,

@@ -14,8 +14,9 @@ from context_node.contexts.api.requests import Append, NewMessage, PutContext
 from context_node.contexts.api.results import CommandResult
 from context_node.replication.pending import outcome_unknown
 from context_node.replication.shards import shard_for
+from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.running_nodes import SHARDS, NodeLife, append, history, message_texts, run
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 CODE = "for (let i = 0; i < 10; i++) { console.log(`строка ${i}`); }"
 """Costs a different number of tokens in each tokenizer."""

@@ -28,7 +28,8 @@ from context_node.contexts.shard.index_terms import FIELDS_MAX
 from context_node.service import positions
 from context_node.service.search import searches
 from context_node.service.service import Service
-from support.nodes.running_nodes import BY_HAND, append, life, list_ids, message, run
+from support.api.service_calls import append, list_ids, message
+from support.nodes.in_process import BY_HAND, life, run
 
 WIDE = {f"field{number}": number for number in range(FIELDS_MAX)}
 PREFIXES = ["", "a", "a:", "a:b", "a:b:", "a-", "a-1.", "550e8400-", "550e8400-e29b:"]

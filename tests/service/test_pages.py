@@ -16,16 +16,8 @@ from context_node.contexts.api.views import Page
 from context_node.service import history
 from context_node.service.lookups import find_context
 from context_node.service.reads import reads
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    NodeLife,
-    append,
-    life,
-    list_ids,
-    message,
-    run,
-)
+from support.api.service_calls import append, list_ids, message
+from support.nodes.in_process import BY_HAND, EAGER, NodeLife, life, run
 
 Query = tuple[str, int | None, int, bool]
 """`page` or `tail`, the seq or offset, the limit, and whether the page is descending."""

@@ -22,8 +22,9 @@ from context_node.contexts.api.views import Frame
 from context_node.replication.shards import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
+from support.api.service_calls import append, message
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import SHARDS, NodeLife, append, message, run
+from support.nodes.in_process import SHARDS, NodeLife, run
 
 
 async def with_an_empty_node(folder: Path) -> tuple[TestCluster, NodeLife]:

@@ -23,11 +23,11 @@ from context_node.service.windows import rendering, window_reads
 from context_node.service.windows.window_reads import fitted_to_model, may_exceed
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
+from support.api.http_api import Api, Response
 from support.contexts.rendered_windows import patched, window_as
 from support.machine.effort import examples
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
-from support.nodes.http_api import Api, Response, http_api
-from support.nodes.running_nodes import NodeLife, life, run
+from support.nodes.in_process import NodeLife, http_api, life, run
 
 Json = dict[str, Any]
 

@@ -14,7 +14,8 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
 from context_node.tokens import count_parts
-from support.nodes.running_nodes import append, life, message, run
+from support.api.service_calls import append, message
+from support.nodes.in_process import life, run
 
 HINDI = "मेरा ऑर्डर अभी तक नहीं आया है।"
 CLAUDE = PutContext(model="claude-opus-4-7")

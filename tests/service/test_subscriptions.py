@@ -12,8 +12,9 @@ from context_node.contexts.api.requests import Append, Compact, NewMessage, PutC
 from context_node.contexts.api.views import Frame
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, NOTICES_MAX, Subscription
+from support.api.service_calls import append, message
 from support.machine.waiting import until
-from support.nodes.running_nodes import BY_HAND, EAGER, append, life, message, run
+from support.nodes.in_process import BY_HAND, EAGER, life, run
 
 
 async def take(subscription: Subscription, count: int) -> list[Frame]:

@@ -16,8 +16,9 @@ from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
 from context_node.tokens.cache import VocabularyCache
+from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
-from support.nodes.running_nodes import NodeLife, life, message, run
+from support.nodes.in_process import NodeLife, life, run
 
 OPENAI = ReadWindow("openai")
 

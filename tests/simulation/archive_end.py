@@ -14,7 +14,7 @@ from context_node.service.history import HIDDEN
 from simulation.clients import LOGS, RANDOM_IDS, Clients, Lost, NotSent
 from simulation.growing import GROWING
 from simulation.world import Life, World
-from support.nodes.running_nodes import message
+from support.api.service_calls import message
 
 ARCHIVED_S = 60.0
 """Maximum time from recovery until the archive is complete."""

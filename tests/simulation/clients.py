@@ -31,6 +31,7 @@ from simulation.growing import GrowingMessages
 from simulation.private_chats import PrivateChats
 from simulation.validator import Validator
 from simulation.world import ELECTION_TICKS, Life, World, settle
+from support.api.service_calls import history, message
 from support.fault_runs.histories import (
     Append,
     LogOperation,
@@ -42,7 +43,6 @@ from support.fault_runs.histories import (
     by_context,
     check_log,
 )
-from support.nodes.running_nodes import history, message
 
 LOGS = ("by-id-0", "by-id-1", "by-key-0", "by-key-1", "plain-0")
 RANDOM_IDS = ("wild-0", "wild-1", "wild-2")

@@ -22,7 +22,7 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Append, Delta, NewText
 from context_node.contexts.api.results import Appended
 from context_node.service.service import Service
-from support.nodes.running_nodes import message
+from support.api.service_calls import message
 
 if TYPE_CHECKING:
     from simulation.clients import Clients

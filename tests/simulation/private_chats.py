@@ -19,8 +19,8 @@ from context_node.contexts.api.requests import Fork, PutContext, ReadWindow
 from context_node.contexts.shard.clock_resets import SKEW_MS
 from context_node.service.service import Service
 from simulation.world import START_MS
-from support.nodes.running_nodes import append, history
-from support.nodes.stored_files import command, digest, readable
+from support.api.service_calls import append, history
+from support.files.stored_files import command, digest, readable
 
 if TYPE_CHECKING:
     from simulation.clients import Clients

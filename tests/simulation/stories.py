@@ -11,7 +11,7 @@ from simulation.run import form
 from simulation.validator import Validator
 from simulation.watching import watching
 from simulation.world import Life, World
-from support.nodes.running_nodes import message
+from support.api.service_calls import message
 
 
 def run_story(

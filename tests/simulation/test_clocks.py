@@ -12,7 +12,7 @@ from simulation.faults import Faults
 from simulation.stories import find_leader, run_story
 from simulation.validator import Validator
 from simulation.world import SHARDS, World
-from support.nodes.running_nodes import append, list_ids
+from support.api.service_calls import append, list_ids
 
 YEAR_MS = 365 * 86_400_000
 NOW_MS = 50 * YEAR_MS

@@ -14,7 +14,7 @@ from simulation.network import SimulatedTransport
 from simulation.stories import find_leader, run_story, write
 from simulation.validator import Validator
 from simulation.world import ELECTION_TICKS, SHARDS, TICK_S, Life, World
-from support.nodes.running_nodes import history, message_texts
+from support.api.service_calls import history, message_texts
 
 ELECTION_S = ELECTION_TICKS * TICK_S
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from context_node.storage.disk import REAL_DISK
-from support.nodes.running_nodes import life, run
+from support.nodes.in_process import life, run
 
 
 def rights(path: Path) -> int:

@@ -22,8 +22,9 @@ from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.storage.state.packing import pack
 from context_node.storage.state.rows import StateChanges, context_row, machine_record
 from context_node.storage.state.state_store import StateStore
+from support.api.service_calls import append
 from support.machine.effort import EFFORT
-from support.nodes.running_nodes import BY_HAND, NodeLife, append, life, run
+from support.nodes.in_process import BY_HAND, NodeLife, life, run
 
 CHATS, LENGTH = 200, 50
 COPIES = 100 if EFFORT >= 1 else 6

@@ -15,7 +15,8 @@ import pytest
 from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append
 from context_node.messages.dictionary import DICTIONARY
-from support.nodes.running_nodes import life, message, run
+from support.api.service_calls import message
+from support.nodes.in_process import life, run
 
 ONLY_WHEN_ASKED = MaintenanceLimits(dirty_age_s_max=0.0, interval_s=3_600)
 

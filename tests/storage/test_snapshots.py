@@ -21,22 +21,12 @@ from context_node.storage.state.snapshots import (
     Snapshot,
     SnapshotRefused,
 )
+from support.api.service_calls import append, everything, history, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.stored_text import files_with
+from support.fault_runs.node_lives import random_write
 from support.machine.virtual_time import InlineWorker, run_virtually
-from support.nodes.node_lives import random_write
-from support.nodes.running_nodes import (
-    BY_HAND,
-    EAGER,
-    NodeLife,
-    append,
-    everything,
-    history,
-    life,
-    message_texts,
-    options,
-    run,
-)
+from support.nodes.in_process import BY_HAND, EAGER, NodeLife, life, options, run
 from support.raft.entry_tape import EntryTape
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from support.api.tenant_cluster import TenantCluster, tenant_cluster
 from support.machine.coroutines import pytest_pyfunc_call
-from support.nodes.tenant_cluster import TenantCluster, tenant_cluster
 
 __all__ = ["pytest_pyfunc_call"]
 

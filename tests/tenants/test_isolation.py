@@ -15,9 +15,9 @@ from context_node.http.responses import Forbidden
 from context_node.http.routing import Routes
 from context_node.replication.shards import shard_for
 from context_node.security.key_format import Identity, Scope
+from support.api.tenant_cluster import Caller, TenantCluster
 from support.machine.waiting import wait_until
 from support.media import png
-from support.nodes.tenant_cluster import Caller, TenantCluster
 
 pytestmark = pytest.mark.slow
 

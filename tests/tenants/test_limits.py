@@ -18,10 +18,10 @@ import pytest
 import contextstore
 from context_node.admission.storage_limits import StorageLimits
 from context_node.contexts.api.views import Totals
+from support.api.tenant_cluster import Caller, TenantCluster, tenant_cluster
 from support.machine.waiting import wait_until
 from support.nodes.clusters import TestCluster
-from support.nodes.contextstore_process import run_command
-from support.nodes.tenant_cluster import Caller, TenantCluster, tenant_cluster
+from support.nodes.processes import run_command
 
 pytestmark = pytest.mark.slow
 

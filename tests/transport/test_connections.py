@@ -11,19 +11,10 @@ from context_node.security.cluster_secrets import ClusterSecrets
 from context_node.transport.frames import PeerLost, PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport
+from support.cluster.peers import CLUSTER, FAST, HOST, SECRET, Peer, Proxy, pair, pair_through_proxy
 from support.machine.loops import Run
+from support.machine.ports import free_port
 from support.machine.waiting import until
-from support.nodes.clusters import free_port
-from support.nodes.peers import (
-    CLUSTER,
-    FAST,
-    HOST,
-    SECRET,
-    Peer,
-    Proxy,
-    pair,
-    pair_through_proxy,
-)
 
 
 def test_a_node_reconnects_after_its_peer_restarts(run: Run) -> None:

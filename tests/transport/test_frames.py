@@ -19,13 +19,9 @@ from context_node.transport.frames import (
     PeerUnavailable,
     TransportLimits,
 )
+from support.cluster.peers import Peer, flip, pair_through_proxy
 from support.machine.loops import Run
 from support.machine.waiting import until
-from support.nodes.peers import (
-    Peer,
-    flip,
-    pair_through_proxy,
-)
 
 
 @pytest.mark.sampled

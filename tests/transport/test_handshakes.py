@@ -9,15 +9,9 @@ import pytest
 
 from context_node.transport.frames import PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
+from support.cluster.peers import CLUSTER, HOST, Peer, Proxy, flip
 from support.machine.loops import Run
 from support.machine.waiting import until
-from support.nodes.peers import (
-    CLUSTER,
-    HOST,
-    Peer,
-    Proxy,
-    flip,
-)
 
 
 @pytest.mark.parametrize(

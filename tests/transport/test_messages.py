@@ -9,13 +9,9 @@ import pytest
 
 from context_node.transport.frames import PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
+from support.cluster.peers import Peer, pair, pair_through_proxy
 from support.machine.loops import Run
 from support.machine.waiting import until
-from support.nodes.peers import (
-    Peer,
-    pair,
-    pair_through_proxy,
-)
 
 
 @pytest.mark.slow

@@ -8,15 +8,9 @@ import pytest
 
 from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
+from support.cluster.peers import CLUSTER, HOST, Peer, pair, pair_through_proxy
 from support.machine.loops import Run
 from support.machine.waiting import until
-from support.nodes.peers import (
-    CLUSTER,
-    HOST,
-    Peer,
-    pair,
-    pair_through_proxy,
-)
 
 
 def test_each_request_gets_its_own_response(run: Run) -> None:
