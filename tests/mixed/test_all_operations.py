@@ -100,7 +100,7 @@ def test_w1_w2_w8_h8_hold_with_every_strategy(tmp_path: Path, seed: int) -> None
         async with served(node, lambda: forget(node)) as chats:
             await chats.begin(seed, policy=POLICIES[0])
             for policy in chats.policies:
-                await chats.api.call("PUT", "/v1/contexts/chat", {"policy": policy})
+                assert await chats._ask("PUT", "", {"policy": policy})
                 await chats.talk()
                 while "ref" in policy and policy["ref"] not in chats.summarized_by:
                     await chats.run_compactors()

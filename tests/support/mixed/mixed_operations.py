@@ -33,7 +33,7 @@ POLICIES = (
     {"strategy": "agent", "recall": {"when": "always"}},
     {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
-    {"strategy": "skip_parts"},
+    {"strategy": "skip_parts", "config": {"kinds": ["reasoning", "tool_call"]}},
     {"strategy": "last_n", "config": {"clear_tool_results": True, "clear_media": True}},
 )
 WORKERS: tuple[Message, ...] = (
@@ -303,6 +303,7 @@ class Chats:
             context_id, budget=context["token_budget"], policy=policy, **settings
         )
         patched = await chat.window("openai")
+        window = (await self.api.get(f"{path}/context")).json  # The call may have refilled it.
         is_shared = any(map(quoted_contexts, window["messages"]))  # No past window has that.
         query = "format=openai" + (
             "&explain=true" if is_shared else f"&at_version={window['version']}"
@@ -494,7 +495,7 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
                 costs or [message.get("erased", 0) * TEXT_TOKENS_MAX]
             )
     least = window["token_budget"] * context["target_ratio"] / 2
-    assert size >= least, f"W12: {size} of {window['token_budget']} tokens"
+    assert size >= least, f"W12: {size} of {window['token_budget']} tokens, {context['policy']}"
 
 
 def _is_on(window: Message, branch: list[Message]) -> bool:
