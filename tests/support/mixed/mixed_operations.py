@@ -295,7 +295,6 @@ class Chats:
         active = (await self.api.get(f"{path}/messages?limit=1000")).json["messages"]
         _, answered = _links([each for each in active if not each.get("hidden")])
         assert results <= calls and calls & answered <= results, "W2"
-        _check_filled((await self.api.get(f"{path}/context?explain=true")).json, context, history)
         settings = {name: context.get(name) for name in ("model", "instructions", "tools")}
         policy: Any = {name: value for name, value in context["policy"].items() if value}
         policy = {"ref": policy["ref"]} if "ref" in policy else policy
@@ -304,6 +303,7 @@ class Chats:
         )
         patched = await chat.window("openai")
         window = (await self.api.get(f"{path}/context")).json  # The call may have refilled it.
+        _check_filled((await self.api.get(f"{path}/context?explain=true")).json, context, history)
         is_shared = any(map(quoted_contexts, window["messages"]))  # No past window has that.
         query = "format=openai" + (
             "&explain=true" if is_shared else f"&at_version={window['version']}"
@@ -348,7 +348,7 @@ class Chats:
         reads += [
             f"/search?q={marker}+Oslo+ऑर्डर&branch=all" for marker in sorted(self.erased[context_id])
         ]
-        for read in [*(path + each for each in reads), "/v1/contexts"]:
+        for read in [*(path + each for each in reads), f"/v1/contexts?prefix={context_id}"]:
             response = await self.api.get(str(URL(read)))
             assert response.status == 200 or response.error in REFUSALS, (read, response.body)
             served = self.erased[context_id] & set(MARKER.findall(response.body.decode()))
@@ -485,7 +485,8 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
         for seq in range(each["from_seq"], each["to_seq"] + 1)
     }
     has_limit = "limit" in context["policy"].get("config", {})
-    if "evicted" not in states.values() or has_limit or "'compaction'" in str(history):
+    lost = [each for each in history if each["parts"] and states.get(each["seq"]) == "evicted"]
+    if all(each.get("hidden") for each in lost) or has_limit or "'compaction'" in str(history):
         return
     size = window["used_tokens"]
     for message in history[: window["last_seq"]]:
