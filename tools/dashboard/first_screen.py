@@ -198,7 +198,7 @@ def _contents() -> list[stat.Panel]:
         ),
         tile(
             "Messages",
-            "In the histories of those contexts, also archived ones and those that forks share.",
+            "In the histories of those contexts, also archived ones.",
             while_serving(total("shard_messages")),
         ),
         tile(

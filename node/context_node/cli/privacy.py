@@ -173,8 +173,8 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
         click.echo("\n  ".join(["These forks may still have a copy of it:", *erased["forks"]]))
     if not erased["forks_complete"]:
         click.echo(
-            "Not all forks could be listed. To find them, run:"
-            f" contextstore list --where forked_from={context_id}"
+            "Not all forks could be listed. This request finds them:"
+            f" GET /v1/contexts?status=any&metadata.forked_from={context_id}"
         )
 
 

@@ -38,7 +38,8 @@ class Erased:
     forks: list[str]
     """The ids of the context's forks that may still have a copy of the message."""
     forks_complete: bool
-    """False if there may be more forks: list the contexts by the metadata field `forked_from`."""
+    """False if there may be more forks: list the contexts by the metadata field `forked_from`,
+    whose value begins with the store's prefix."""
 
 
 @dataclass(frozen=True)

@@ -189,7 +189,8 @@ async def export_command(
     Without them, the export has all active contexts.
 
     An import keeps the messages with their times and branches. But an export is no backup: pins,
-    summaries and past windows are gone. `contextstore backup` keeps them.
+    summaries and past windows are gone, and the messages of a fork may get other seqs.
+    `contextstore backup` keeps all that.
 
     Examples:
 

@@ -396,6 +396,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     messages = reader.read(messages, others)
     given_seqs = enumerate([0, *(message.get("seq") for message in messages)])
     seqs = {old: new for new, old in given_seqs if type(old) is int}
+    if any(old != new for old, new in seqs.items()):
+        reader.notes["Conversations whose messages have other seqs than in the file"] += 1
     messages = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
     head_seq = others.pop("head_seq", None)
     head_seq = seqs.get(head_seq, head_seq) if type(head_seq) is int else head_seq

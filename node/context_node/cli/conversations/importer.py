@@ -24,6 +24,7 @@ from context_node.cli.conversations.named_policies import ImportedPolicies, Poli
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
+from context_node.contexts.api.requests import FORKED_FROM
 from context_node.formats import FormatError, read
 from context_node.http.schema.responses import policy_for_request
 from contextstore import AsyncStore, Conflict, TooLarge
@@ -87,9 +88,7 @@ class Importer:
         try:
             if entry.conversation is None:
                 raise ImportFailed(entry.problem)
-            conversation = replace(
-                entry.conversation, id=self._options.prefix + entry.conversation.id
-            )
+            conversation = _with_prefix(entry.conversation, self._options.prefix)
             self.report.left_out += conversation.left_out
             self.report.notes += conversation.notes
             if conversation.left_out and not conversation.messages:
@@ -225,6 +224,14 @@ def _failed(report: ImportReport, progress: ProgressBar, entry: Entry, problem: 
         progress.say(f"{entry.location}{named}: {problem}")
     elif report.failed == PROBLEMS_SHOWN_MAX + 1:
         progress.say("further failures are counted, but not shown")
+
+
+def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
+    """A fork's source gets the prefix too, so that an erasure there lists the fork."""
+    config, metadata = conversation.config, conversation.config.get("metadata")
+    if isinstance(metadata, dict) and isinstance(source := metadata.get(FORKED_FROM), str):
+        config = {**config, "metadata": {**metadata, FORKED_FROM: prefix + source}}
+    return replace(conversation, id=prefix + conversation.id, config=config)
 
 
 async def _entries(file: ConversationFile) -> AsyncIterator[Entry]:

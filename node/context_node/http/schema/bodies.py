@@ -210,7 +210,7 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A new context that begins with the history of another one."""
 
     seq: Count | None = None
-    """The last message of the fork. The default is the newest one."""
+    """The last message of the fork. The default is the last one of the active branch."""
     id: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The default is a generated id."""
     prefix: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
