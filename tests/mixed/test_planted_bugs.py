@@ -46,22 +46,22 @@ BUGS = {
         "extents",
     ),
     "messages that return after an erasure keep the counts of an earlier model": Bug(
-        "W1", 3, "(item.kind == LIVE and item.seq <= recounted_seq)", "False"
+        "W1", 5, "(item.kind == LIVE and item.seq <= recounted_seq)", "False"
     ),
     "messages that return by a pin or a rebuild keep the counts of an earlier model": Bug(
         "W1", 1, "recount=recounts.get(row.seq)", "recount=None"
     ),
     "a fork forgets the summaries of a provider": Bug(
-        "H8", 60, "seq for seq in history.provider_summaries if seq in branch", "()"
+        "H8", 63, "seq for seq in history.provider_summaries if seq in branch", "()"
     ),
     "a recalled block survives an erasure": Bug(
         "H8",
-        2,
+        10,
         "case _ if not scope.reaches(extent):",
         "case _ if type(extent) is not Summary or not scope.reaches(extent):",
     ),
     "a past window keeps text that was made from an erased message": Bug(
-        "H8", 2, "if extents != old.extents:", "if False:"
+        "H8", 3, "if extents != old.extents:", "if False:"
     ),
     "a window does not grow back": Bug(
         "W12",
@@ -70,7 +70,7 @@ BUGS = {
         "        if False:\n            with",
     ),
     "a fork copies the text of another branch": Bug(
-        "H8", 11, "row if row.seq in branch else omitted(row)", "row"
+        "H8", 1, "row if row.seq in branch else omitted(row)", "row"
     ),
 }
 

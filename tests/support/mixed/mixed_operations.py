@@ -91,9 +91,11 @@ class Chats:
         drawn = {"model": self._random.choice(MODELS), "policy": self._random.choice(self.policies)}
         await self._ask("PUT", "", {**drawn, "token_budget": 800, **settings})
         await self._append({"role": "system", "content": f"Be brief. {self._marker()}"})
-        for _ in range(8):
+        for turn in range(8):
             await self.call_tool()
             await self.talk()
+            if turn == 2 and seed % 8 == 7:  # A later summary would seldom leave the window.
+                await self.compact_at_provider()
 
     async def step(self, seed: int) -> None:
         """Send the operation that `seed` stands for, and check the promises."""
@@ -265,6 +267,9 @@ class Chats:
             self.cleared[made["id"]] = min(self.cleared[self._id], made["last_seq"])
             await self.check(made["id"])
             await self.check_copy(made["id"], made["version"], made["last_seq"])
+            if made["last_seq"] and self._random.random() < 0.5:
+                self._id = made["id"]
+                await self.erase()
 
     async def erase(self, seq: int = 0) -> None:
         message = (await self._history("all"))[(seq or await self._any_seq()) - 1]
@@ -496,6 +501,8 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
                 costs or [message.get("erased", 0) * TEXT_TOKENS_MAX]
             )
     least = window["token_budget"] * context["target_ratio"] / 2
+    if "recall" in context["policy"]:  # A block that has left since may have had the other half.
+        least /= 2
     assert size >= least, f"W12: {size} of {window['token_budget']} tokens, {context['policy']}"
 
 
