@@ -101,12 +101,13 @@ def compacted_switch(
     plan = state.live_plan(context, rules.window_items_max)
     outcome = compact(window, plan)
     if head.evicted:
-        missed = *without(head.evicted, head.skipped), *outcome.unsummarized
+        evicted = without(head.evicted, head.skipped)
         outcome = dataclasses.replace(
             outcome,
             forced=plan.strategy.manual,
-            evicted=(*head.evicted, *outcome.evicted),
-            unsummarized=missed if plan.strategy.compactor else (),
+            skipped=(*head.skipped, *outcome.skipped),
+            evicted=(*evicted, *outcome.evicted),
+            unsummarized=(*evicted, *outcome.unsummarized) if plan.strategy.compactor else (),
         )
     return Switch(head, window, outcome, hiding)
 
@@ -129,7 +130,7 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     if stays and plan.strategy.compactor:
         # The compactor makes up for the summaries that have left, and for what is shown again.
         kept = without(visible.ranges, without(was_visible.ranges, told))
-        settled = [*told_ranges(context.window.items), *head.skipped, *outcome.skipped]
+        settled = [*told_ranges(context.window.items), *outcome.skipped]
         missed = without(kept, merged(settled))
         outcome = dataclasses.replace(outcome, unsummarized=tuple(missed))
     bring_back(state, context, head.messages)
