@@ -54,8 +54,8 @@ export function PrivacyPage() {
       </a>
       <h1>Export or erase a user</h1>
       <p class="quiet">
-        Select conversations by a metadata field, by the beginning of their ids, or by both.
-        Deleted conversations are included.
+        Select conversations by a metadata field, by the beginning of their ids, or by both. Deleted
+        conversations are included.
       </p>
       <form class="fields" onSubmit={run(() => erase(selector, true, setReceipt))}>
         {field("Metadata field", name, setName)}
