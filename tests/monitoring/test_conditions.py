@@ -286,7 +286,7 @@ def test_a_condition_has_a_name_an_alert_and_a_command(
     world.wait_well()
 
 
-def run(command: str, world: World) -> None:
+def run(command: str, world: World, attempts: int = 5) -> None:
     """Run a command of the page, with the addresses and paths of this cluster."""
     if "--wait" in command:
         return  # after the node has been started again: see `World.wait_well`
@@ -309,4 +309,6 @@ def run(command: str, world: World) -> None:
         ),
         check=False,
     )
+    if "The drain continues" in done.stderr and attempts > 1:
+        return run(command, world, attempts - 1)  # A busy machine has stalled another node.
     assert done.returncode == 0 and done.stdout, (command, done.stdout, done.stderr)

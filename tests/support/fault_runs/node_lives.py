@@ -16,6 +16,7 @@ No threads and no real time are involved, so a seed repeats a run exactly.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ from typing import Any
 import apsw
 
 from context_node.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import ApiError, ContextNotFound
+from context_node.contexts.api.errors import ApiError, ContextNotFound, Overloaded
 from context_node.contexts.api.requests import (
     Append,
     ChooseBranch,
@@ -237,7 +238,8 @@ class Fleet:
     async def _run_random_writes(self, node: NodeLife, writes: int) -> None:
         """Send other kinds of changes. Only the comparison with the tape checks their effects."""
         for _ in range(writes):
-            await self._watched(node, lambda: random_write(node.service, self.rng))
+            with suppress(Overloaded):  # The log's limit is tiny here, and a start may exceed it.
+                await self._watched(node, lambda: random_write(node.service, self.rng))
             if not self.disk.has_power or node.fatal:
                 return
 
