@@ -466,7 +466,7 @@ def test_an_imported_fork_has_only_its_own_branches(node: RunningNode) -> None:
     exported = run_command("export", "--url", node.url).stdout
     done = imported(node, "-", "--prefix", "b", stdin=exported)
 
-    assert done.returncode == 0 and "other seqs than in the file: 1" in done.stderr
+    assert done.returncode == 0 and b"other seqs than in the file: 1" in done.stderr
     assert get(node, "/v1/contexts/bf")["metadata"]["forked_from"] == "ba"
     page = get(node, "/v1/contexts/bf/messages")
     assert [each["parts"][0]["text"] for each in page["messages"]] == ["Hi", "Copied", "One"]

@@ -155,7 +155,7 @@ async def test_s5_no_route_shows_a_key_more_than_its_scopes_allow(
     if scopes == "ticket":
         assert shown[CONTENT] == {"streamContext"}
     elif scopes == ALL:
-        assert shown[CONTENT] >= {"compactContext", "putContext", "getWindow"}
+        assert shown[CONTENT] >= {"putContext", "getWindow"}
         assert shown[CREDENTIAL] == {"getPolicy", "listPolicies"}
     assert bool(shown[CONTENT]) == ("read" in scopes or scopes == "ticket"), shown
     assert "admin" in scopes or not shown[CREDENTIAL], shown

@@ -344,6 +344,7 @@ class Life:
             source, _ = await window_reads.fitted(source, budget_tokens, None)
         if model is not None and may_exceed(source, model):
             source = await fitted_to_model(source, model, MessagePreparer(1), context)
+        source.model = model
         whole = render_window(source.metadata(), source.window.items, source.preamble)
         return cast(Json, json.loads(window_as(whole, format, model)))
 

@@ -74,6 +74,10 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "unhideMessage": [(CHAT + "/messages/1/hidden", None)],
     "clearContext": [(CHAT + "/cleared", {"through": 0})],
     "unpinMessage": [(CHAT + "/messages/1/pin", None)],
+    "getWindowForSettings": [
+        (CHAT + "/context?format=openai", {"settings": {"token_budget": 5_000}}),
+        (CHAT + "/context", {"settings": {"policy": {"ref": "<policy>"}}}),
+    ],
     "getWindow": [
         (f"{CHAT}/context?{query}", None)
         for query in ("format=openai&base=none", "at_version=1", "explain=true")
