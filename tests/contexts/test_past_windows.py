@@ -70,6 +70,8 @@ def check_explanation(
             before = [each for at, each in windows.items() if at <= window["version"]]
             if has_switched and has_hidden:
                 continue  # No record of a switch names what was hidden only at that time.
+            if has_hidden and any(at.state == "unknown" for *_, at in window["explanation"]):
+                continue  # After a restore, no record names what a rebuilt window had no room for.
             if has_switched or has_hidden:  # A result's call may be hidden, or behind the head.
                 seqs -= {seq for each in before for seq in results(each)}
             seqs -= {one["seq"] for each in before for one in each["messages"] if "id" in one}
