@@ -135,6 +135,8 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         )
         flags = (*archive, "--streams-max", str(STREAMS_MAX))
         nodes = stack.enter_context(plain_cluster(folder, *flags))
+        members = call(f"{nodes[0].url}/v1/cluster")[1]["nodes"]
+        assert {one["name"]: one["number"] for one in members}["n2"] == 2, "as on the page"
         stack.enter_context(clients(nodes[0].url))
         server = stack.enter_context(prometheus(folder / "prometheus", [one.port for one in nodes]))
         yield World(folder, nodes, server, postgres)
@@ -286,7 +288,7 @@ def test_a_condition_has_a_name_an_alert_and_a_command(
     world.wait_well()
 
 
-def run(command: str, world: World, attempts: int = 5) -> None:
+def run(command: str, world: World) -> None:
     """Run a command of the page, with the addresses and paths of this cluster."""
     if "--wait" in command:
         return  # after the node has been started again: see `World.wait_well`
@@ -309,6 +311,4 @@ def run(command: str, world: World, attempts: int = 5) -> None:
         ),
         check=False,
     )
-    if "The drain continues" in done.stderr and attempts > 1:
-        return run(command, world, attempts - 1)  # A busy machine has stalled another node.
     assert done.returncode == 0 and done.stdout, (command, done.stdout, done.stderr)

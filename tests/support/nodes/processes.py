@@ -296,7 +296,8 @@ def plain_cluster(
             nodes.append(node)
             stack.callback(node.kill)
             # New nodes join in order, so that n2 gets the number 2. Old ones need each other.
-            node.begin() if node.data.exists() else node.start()
+            is_old = node.data.exists() and any(node.data.iterdir())
+            node.begin() if is_old else node.start()
         for node in nodes:
             node.process.wait_ready()
         wait_until(
