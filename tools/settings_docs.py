@@ -6,9 +6,9 @@
 import sys
 from pathlib import Path
 
-from context_node.config.settings import SPECS
-from context_node.config.sources import range_text, value_text
-from context_node.config.specs import Spec
+from context_node.base.config.settings import SPECS
+from context_node.base.config.sources import range_text, value_text
+from context_node.base.config.specs import Spec
 
 INTRODUCTION = """# Settings
 

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from bills import print_bills
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.errors import ApiError, TooLarge
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.shard.commands import AppendMessages, Defaults

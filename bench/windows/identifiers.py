@@ -22,7 +22,7 @@ import msgspec
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from coding_runs import read_runs
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.apply.machine import Machine
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.shard.commands import (

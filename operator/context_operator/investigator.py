@@ -6,7 +6,7 @@ it stays after its cause is gone, and Kubernetes drops an object's events after 
 
 from collections.abc import Callable, Sequence
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning.causes import Causes, Evidence, suspects
 from context_operator.planning.health import find_condition

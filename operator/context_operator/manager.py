@@ -13,7 +13,7 @@ from contextlib import suppress
 import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
 from context_operator.backups.records import Records
 from context_operator.credentials import context_keys
 from context_operator.kube_client import KubeError

@@ -20,7 +20,7 @@ import kopf
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
-from context_node.telemetry.logs import configure_logging
+from context_node.base.telemetry.logs import configure_logging
 from context_operator import watches
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.lease import Lease

@@ -18,7 +18,7 @@ from context_node.admission.fair_queue import (
     Lane,
     Ticket,
 )
-from context_node.config.settings import MIB, AdmissionLimits
+from context_node.base.config.settings import MIB, AdmissionLimits
 
 LIMITS = AdmissionLimits()
 TURN_S, REFUSAL_S = 0.00001, 0.0001

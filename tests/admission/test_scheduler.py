@@ -17,7 +17,7 @@ from context_node.admission.scheduler import (
     reserve_memory,
     wait_to_hold,
 )
-from context_node.config.settings import MIB, AdmissionLimits
+from context_node.base.config.settings import MIB, AdmissionLimits
 from context_node.contexts.api.errors import Overloaded
 from support.machine.waiting import until
 

@@ -13,8 +13,8 @@ from context_node.archive.batches import Backlog
 from context_node.archive.copier import LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.archive.rows import ArchivedContext, ArchivedMessage
-from context_node.backoff import Backoff
-from context_node.config.settings import ArchiverOptions
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import ArchiverOptions
 from context_node.contexts.shard.shard_state import Event
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory

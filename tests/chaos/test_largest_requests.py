@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from context_node.config.settings import MIB, Settings
+from context_node.base.config.settings import MIB, Settings
 from context_node.server.options import node_options
 from support.fault_runs.largest_requests import LargestRequests
 from support.fault_runs.largest_run import ROUTES, LargestRun, Row, folder_on_disk

@@ -11,9 +11,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from context_node import __version__
+from context_node.base.security.api_keys import KeyRing
+from context_node.base.security.key_format import Scope
 from context_node.cli import commands, main
-from context_node.security.api_keys import KeyRing
-from context_node.security.key_format import Scope
 
 
 def run(*arguments: str, env: dict[str, str] | None = None) -> Result:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.security.api_keys import create_key
+from context_node.base.security.api_keys import create_key
 from formats.provider import Provider
 from support.machine.effort import EFFORT
 from support.machine.environments import PYTHON_SDKS

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from context_node.base.security.api_keys import create_key
 from context_node.http import openapi
 from context_node.http.app import all_routes
-from context_node.security.api_keys import create_key
 from contextstore import Context, history_tools
 from support.clients.history_calls import MISTAKES, fill
 from support.clients.typescript_client import CLIENT, build_client, npm

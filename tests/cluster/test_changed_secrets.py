@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.security.cluster_secrets import ClusterSecrets, SecretError
+from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.transport.frames import PeerUnavailable, TransportLimits
 from context_node.transport.handshake import ROOT, PeerIdentity
 from context_node.transport.mesh import Transport

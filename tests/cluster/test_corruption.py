@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import ScrubOptions
+from context_node.base.config.settings import ScrubOptions
 from context_node.contexts.api.errors import Unavailable
 from context_node.health.conditions import NodeCondition
 from context_node.raft import ConfState

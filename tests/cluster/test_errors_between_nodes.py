@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from context_node.admission.fair_queue import Lane
+from context_node.base.config.settings import AdmissionLimits, HttpLimits
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
-from context_node.config.settings import AdmissionLimits, HttpLimits
 from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
 from context_node.contexts.api.requests import PutPolicy
 from context_node.http.app import build_app

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.rpc import RAFT
-from context_node.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import Append
 from context_node.raft import MessageKind, peek_message

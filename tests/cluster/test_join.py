@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.membership import StoreRemoved
-from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.contexts.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from context_node.base.config.settings import CompactorOptions
 from context_node.compactors.runner import Compactors
-from context_node.config.settings import CompactorOptions
 from context_node.contexts.api.requests import (
     PolicyChoice,
     PutContext,

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
+from context_node.base.security.api_keys import create_key
+from context_node.base.security.key_format import Scope
 from context_node.compactors import runner
-from context_node.security.api_keys import create_key
-from context_node.security.key_format import Scope
 from support.api.cluster_calls import call
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, Responder, chat, endpoint, json_responder

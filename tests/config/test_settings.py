@@ -7,8 +7,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from context_node.config.settings import SPECS, Settings
-from context_node.config.sources import SettingsError, load_settings, setting_options
+from context_node.base.config.settings import SPECS, Settings
+from context_node.base.config.sources import SettingsError, load_settings, setting_options
 from support.machine.project_tools import tool
 
 REPOSITORY = Path(__file__).resolve().parents[2]

@@ -5,8 +5,8 @@ from urllib.parse import quote
 
 import pytest
 
+from context_node.base.config.settings import EmbeddingOptions
 from context_node.compactors.calls import RunError
-from context_node.config.settings import EmbeddingOptions
 from context_node.embeddings.model import LocalModel
 from support.nodes.clusters import until
 from support.nodes.in_process import served

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
 from context_node.embeddings import indexer
 from context_node.embeddings.model import MISSES_MAX, quantised
 from context_node.embeddings.store import FILE_NAME

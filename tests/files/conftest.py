@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.service.transfer import backups
 from support.nodes.in_process import BY_HAND, NodeLife, call_with_node, life
 

@@ -13,7 +13,7 @@ import pytest
 from context_node.backup.catalog import list_entries
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.format import CorruptFile
-from context_node.config.settings import ScrubOptions
+from context_node.base.config.settings import ScrubOptions
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.health.conditions import NodeCondition

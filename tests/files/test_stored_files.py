@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from context_node.admission.fair_queue import Lane
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.errors import (
     ApiError,
     FileNotFound,

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import contextstore
-from context_node.security.api_keys import Scope, create_key
+from context_node.base.security.api_keys import Scope, create_key
 from support.gateway.gateways import Gateway, running_gateway
 from support.gateway.model_server import Model, running_model
 from support.nodes.processes import RunningNode, running_node

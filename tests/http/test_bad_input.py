@@ -11,7 +11,7 @@ import msgspec
 import pytest
 import zstandard
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.http.schema import parsing
 from support.api.controlled_service import ControlledService
 from support.api.http_api import JSON, Api

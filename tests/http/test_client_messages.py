@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from context_node import formats
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.parsing import new_message, parse_message, read_message, text_message

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from aiohttp import WSMsgType
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.http import server
 from context_node.http.server import HEADERS_BYTES_MAX
 from context_node.server.process import CONNECTIONS_MIN, connections_within

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from context_node import tokens
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.shard.commands import encode_command
 from context_node.contexts.shard.open_messages import FOLLOWERS_MAX
 from context_node.contexts.window.items import info_decoder

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from context_node.config.settings import ClusterOptions
+from context_node.base.config.settings import ClusterOptions
 from context_node.http.app import all_routes
 from context_node.http.openapi import EXAMPLES, Example, load_examples
 from context_node.http.routing import Route

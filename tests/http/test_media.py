@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from context_node import formats
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.requests import NewMessage
 from context_node.contexts.window import items
 from context_node.http.handlers import media

@@ -17,12 +17,12 @@ from prometheus_client import CollectorRegistry
 import context_node
 from context_node.admission.fair_queue import REQUEST_BYTES
 from context_node.admission.scheduler import Admission
-from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
+from context_node.base.config.settings import MIB, AdmissionLimits, HttpLimits
+from context_node.base.security.api_keys import KeyRing, keys_from_environment
+from context_node.base.telemetry.logs import ConsoleFormatter, JsonFormatter
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, VersionConflict
 from context_node.http import responses, server
 from context_node.replication.shards import NotShardLeader
-from context_node.security.api_keys import KeyRing, keys_from_environment
-from context_node.telemetry.logs import ConsoleFormatter, JsonFormatter
 from support.api.controlled_service import ControlledService
 from support.api.http_api import Response
 from support.machine.waiting import until

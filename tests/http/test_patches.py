@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.service.windows.rendering import RenderedWindow
 from support.api.http_api import appended, text
 from support.contexts.rendered_windows import patched

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from context_node import formats, tokens
+from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.contexts.api.errors import ArchiveUnavailable
-from context_node.security.api_keys import KeyRing, keys_from_environment
 from context_node.service.history import HistoryReader
 from context_node.service.search.searcher import Searcher
 from support.api.http_api import Api

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from context_node.base.security.api_keys import KeyRing, create_key
+from context_node.base.security.key_format import Scope
 from context_node.http.schema.responses import exported_fields
-from context_node.security.api_keys import KeyRing, create_key
-from context_node.security.key_format import Scope
 from context_node.service.windows import refills
 from support.nodes.in_process import Served, served
 

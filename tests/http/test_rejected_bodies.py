@@ -8,9 +8,9 @@ import re
 import msgspec
 import pytest
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.http import calls, server
-from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.api.http_api import RAW_TIMEOUT_S, Api, has_responses
 from support.nodes.in_process import http_api
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import aiohttp
 
-from context_node.security.api_keys import CreatedKey, KeyRing, create_key, revoke_key
+from context_node.base.security.api_keys import CreatedKey, KeyRing, create_key, revoke_key
 from support.api.http_api import Api
 from support.machine.waiting import until
 from support.nodes.in_process import http_api

@@ -10,12 +10,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from context_node.config.settings import ClusterOptions, HttpLimits
+from context_node.base.config.settings import ClusterOptions, HttpLimits
+from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.http.app import all_routes
 from context_node.http.openapi import examples_by_name
 from context_node.http.routing import Route
 from context_node.http.tickets import ACCESS_S
-from context_node.security.api_keys import KeyRing, keys_from_environment
 from support.api.http_api import Api
 from support.machine.ports import free_port
 from support.nodes.clusters import SECRET

@@ -15,8 +15,8 @@ import pytest
 from context_node.admission.fair_queue import SLICE_S
 from context_node.admission.scheduler import Admission, next_slice
 from context_node.admission.streams import FILE_BYTES, StreamBudget, StreamMemory
-from context_node.config.settings import MIB, AdmissionLimits, HttpLimits
-from context_node.security.api_keys import KeyRing, create_key
+from context_node.base.config.settings import MIB, AdmissionLimits, HttpLimits
+from context_node.base.security.api_keys import KeyRing, create_key
 from support.api.http_api import Api
 from support.machine.waiting import until
 from support.media import b64, png

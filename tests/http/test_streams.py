@@ -9,7 +9,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from support.api.controlled_service import ControlledService
 from support.api.http_api import Api
 from support.machine.waiting import until

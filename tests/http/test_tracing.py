@@ -11,7 +11,7 @@ import httpx
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from context_node.telemetry.tracing import TracingError, create_tracer
+from context_node.base.telemetry.tracing import TracingError, create_tracer
 from support.nodes.processes import run_command, running_node
 
 KEY = "cs_writer_" + "w" * 43

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from context_node.security.api_keys import KeyRing
-from context_node.security.key_format import Identity
+from context_node.base.security.api_keys import KeyRing
+from context_node.base.security.key_format import Identity
 from context_operator.credentials import context_keys
 from context_operator.credentials.entries import entries
 from context_operator.reconciler import ClusterReconciler

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from context_node.security.api_keys import KeyFileError, KeyRing, create_key, read_keys
-from context_node.security.key_format import Scope
+from context_node.base.security.api_keys import KeyFileError, KeyRing, create_key, read_keys
+from context_node.base.security.key_format import Scope
 from context_operator.resources import identity
 
 

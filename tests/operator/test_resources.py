@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from context_node.config.settings import SPECS, ClusterOptions, Settings
+from context_node.base.config.settings import SPECS, ClusterOptions, Settings
 from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.server.process import client_url
 from context_operator.planning.observed import Desired, Observed

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from context_node.security.tls import shortest_validity
+from context_node.base.security.tls import shortest_validity
 from context_operator.credentials import certificates
 from context_operator.credentials.entries import entries
 from context_operator.resources import names

@@ -1,6 +1,6 @@
 """The pauses between retries."""
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
 
 BACKOFF = Backoff(first_s=0.5, max_s=3.0)
 

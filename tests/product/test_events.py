@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from context_node.telemetry.logs import configure_logging
+from context_node.base.telemetry.logs import configure_logging
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "operator/context_operator")

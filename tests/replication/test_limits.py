@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache

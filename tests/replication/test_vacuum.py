@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append, PutContext
 from context_node.replication.maintenance import vacuum
 from context_node.storage.log.log_store import LogStore

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from context_node.security.api_keys import (
+from context_node.base.security.api_keys import (
     KEY,
     KeyFileError,
     KeyNotFound,
@@ -24,7 +24,7 @@ from context_node.security.api_keys import (
     list_keys,
     revoke_key,
 )
-from context_node.security.key_format import Identity, Scope
+from context_node.base.security.key_format import Identity, Scope
 
 SECRET = "q" * 43
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from context_node.security.signing_key import NAME, signing_key
+from context_node.base.security.signing_key import NAME, signing_key
 
 
 def test_the_key_stays_and_only_its_owner_can_read_it(tmp_path: Path) -> None:

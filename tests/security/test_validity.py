@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography import x509
 
-from context_node.security.tls import Validity, shortest_validity
+from context_node.base.security.tls import Validity, shortest_validity
 from context_operator.credentials.certificates import issue, make_authority
 
 NOW = datetime(2026, 5, 17, 12, 30, 45, tzinfo=UTC)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import OutcomeUnknown, Unavailable, accepted
 from context_node.contexts.shard.commands import AppendMessages, Defaults, Rules
 from context_node.contexts.shard.prepared_messages import prepare_message

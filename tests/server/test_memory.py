@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MIB, HttpLimits, Settings
+from context_node.base.config.settings import MIB, HttpLimits, Settings
 from context_node.contexts.api.requests import ReadWindow
 from context_node.server import memory, options
 from context_node.server.options import (

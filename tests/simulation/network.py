@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from context_node.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Absence, RequestHandler, Transport

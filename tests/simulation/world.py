@@ -18,13 +18,13 @@ import msgspec
 from context_node import _native
 from context_node.archive.archiver import Archiver
 from context_node.archive.cold import ColdReads
-from context_node.cluster.rpc import RAFT
-from context_node.config.settings import (
+from context_node.base.config.settings import (
     ArchiverOptions,
     ClusterOptions,
     MaintenanceLimits,
     ScrubOptions,
 )
+from context_node.cluster.rpc import RAFT
 from context_node.contexts.shard.commands import NEWEST, NewerRevision
 from context_node.replication.replica import Replica
 from context_node.server.node import Node

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.requests import Append
 from context_node.messages.dictionary import DICTIONARY
 from support.api.service_calls import message

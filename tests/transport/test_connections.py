@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from context_node.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.transport.frames import PeerLost, PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport

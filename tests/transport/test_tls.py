@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.security.cluster_secrets import ClusterSecrets
-from context_node.security.tls import Credentials, TlsError, TlsFiles
+from context_node.base.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.tls import Credentials, TlsError, TlsFiles
 from context_node.transport.frames import PeerUnavailable, TransportLimits
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport

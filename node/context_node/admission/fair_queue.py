@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from itertools import chain, islice
 
-from context_node.config.settings import KIB, MIB, AdmissionLimits
+from context_node.base.config.settings import KIB, MIB, AdmissionLimits
 
 SLICE_S = 0.001
 """Time after which a turn starts no more work."""

@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 
 from context_node.admission.fair_queue import Flow, Lane
 from context_node.admission.scheduler import POLL_S, Admission, Admitted
-from context_node.config.settings import KIB
+from context_node.base.config.settings import KIB
 
 FILE_BYTES = 384 * KIB
 """What a stream holds of a file that it sends: one chunk, and a slice of it in several forms."""

@@ -15,17 +15,17 @@ from context_node.archive.batches import Backlog, BatchLimits
 from context_node.archive.copier import ArchiveCounters, Copier, LedShard, TurnResult
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres
-from context_node.backoff import Backoff
 from context_node.backup.destination import Destination
-from context_node.config.settings import ArchiverOptions
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import ArchiverOptions
+from context_node.base.security.files import WatchedSecret
+from context_node.base.telemetry.logs import log_unexpected
 from context_node.contexts.shard.shard_state import Event
 from context_node.health.cluster_view import ArchiveView
 from context_node.health.services import ServiceHealth
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.security.files import WatchedSecret
 from context_node.storage.errors import StorageError
-from context_node.telemetry.logs import log_unexpected
 
 logger = logging.getLogger("contextstore.archive")
 

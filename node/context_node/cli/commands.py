@@ -21,8 +21,8 @@ from typing import ClassVar, NamedTuple
 import click
 
 from context_node import __version__
-from context_node.config.settings import Settings
-from context_node.config.sources import SettingsError, load_settings, setting_options
+from context_node.base.config.settings import Settings
+from context_node.base.config.sources import SettingsError, load_settings, setting_options
 from context_node.server.exits import CannotStart
 
 ENTRY_POINT_GROUP = "contextstore.commands"

@@ -11,12 +11,8 @@ from typing import Any
 import click
 import msgspec
 
-from context_node.cli.cluster.text import table
-from context_node.cli.remote.client import with_client
-from context_node.cli.remote.options import json_option
-from context_node.config.sources import parsed_int
-from context_node.health.cluster_view import bytes_text
-from context_node.security.api_keys import (
+from context_node.base.config.sources import parsed_int
+from context_node.base.security.api_keys import (
     DEFAULT_SCOPES,
     KeyFileError,
     KeyNotFound,
@@ -24,7 +20,11 @@ from context_node.security.api_keys import (
     list_keys,
     revoke_key,
 )
-from context_node.security.key_format import Scope
+from context_node.base.security.key_format import Scope
+from context_node.cli.cluster.text import table
+from context_node.cli.remote.client import with_client
+from context_node.cli.remote.options import json_option
+from context_node.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import AsyncStore
 

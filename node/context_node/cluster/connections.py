@@ -9,11 +9,11 @@ import errno
 import os
 from collections.abc import Callable, Iterable
 
+from context_node.base.config.settings import ClusterOptions
+from context_node.base.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.tls import Credentials
 from context_node.cluster.members import Members, address
-from context_node.config.settings import ClusterOptions
 from context_node.replication.shards import NotShardLeader
-from context_node.security.cluster_secrets import ClusterSecrets
-from context_node.security.tls import Credentials
 from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Absence, RequestHandler, Transport

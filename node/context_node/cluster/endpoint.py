@@ -9,12 +9,12 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
 
+from context_node.base.config.settings import ClusterOptions
 from context_node.cluster import rpc
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 from context_node.replication.pending import NO_LEADER, outcome_unknown
 from context_node.replication.replica import Replica

@@ -17,7 +17,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import CompactorOptions
+from context_node.base.security.files import WatchedSecret
+from context_node.base.telemetry.logs import log_unexpected
 from context_node.compactors.calls import HttpCalls, Refused, RunError, time_limit
 from context_node.compactors.replacements import (
     check_size,
@@ -25,7 +28,6 @@ from context_node.compactors.replacements import (
     webhook_replacement,
 )
 from context_node.compactors.scheduler import CompactorRun, Key, Scheduler
-from context_node.config.settings import CompactorOptions
 from context_node.contexts.api.errors import (
     ApiError,
     ContextNotFound,
@@ -39,8 +41,6 @@ from context_node.contexts.api.requests import Compact, NewMessage
 from context_node.contexts.api.results import Rewritten
 from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
 from context_node.health.services import HEALTHY, ServiceHealth
-from context_node.security.files import WatchedSecret
-from context_node.telemetry.logs import log_unexpected
 
 logger = logging.getLogger("contextstore.compactors")
 

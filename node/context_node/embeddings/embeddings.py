@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from context_node.base.config.settings import EmbeddingOptions
 from context_node.compactors.calls import RunError
-from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.searches import Coverage
 from context_node.contexts.shard.branches import Branch
 from context_node.contexts.shard.context import ContextMeta

@@ -19,9 +19,10 @@ from typing import Final, Protocol, TypeVar, cast
 
 import apsw
 
-from context_node.backoff import Backoff
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import EmbeddingOptions
+from context_node.base.security.files import WatchedSecret
 from context_node.compactors.calls import RunError
-from context_node.config.settings import EmbeddingOptions
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.contexts.shard.shard_state import Event
@@ -33,7 +34,6 @@ from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import shard_for
-from context_node.security.files import WatchedSecret
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 

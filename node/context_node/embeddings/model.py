@@ -20,6 +20,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from context_node.base.config.settings import EmbeddingOptions
 from context_node.compactors.calls import (
     HttpCalls,
     Refused,
@@ -30,7 +31,6 @@ from context_node.compactors.calls import (
     stop_child,
     time_limit,
 )
-from context_node.config.settings import EmbeddingOptions
 
 TEXT_CHARS_MAX: Final = 2_000
 """The model gets this much of the beginning of a message or a query."""

@@ -14,9 +14,10 @@ from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.api_keys import KeyRing
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
-from context_node.config.settings import HttpLimits
 from context_node.http import openapi
 from context_node.http.auth import Access, Hosts
 from context_node.http.calls import audited, endpoint
@@ -38,7 +39,6 @@ from context_node.http.middlewares import Deadlines, Middlewares
 from context_node.http.routing import Route
 from context_node.http.server import track_request
 from context_node.http.tickets import Tickets
-from context_node.security.api_keys import KeyRing
 from context_node.service.service import Service
 
 if TYPE_CHECKING:

@@ -18,11 +18,11 @@ from ipaddress import ip_address
 
 from aiohttp import web
 
-from context_node.config.settings import is_loopback
+from context_node.base.config.settings import is_loopback
+from context_node.base.security.api_keys import KeyRing
+from context_node.base.security.key_format import Identity, Scope
 from context_node.http.responses import Forbidden, Unauthenticated
 from context_node.http.routing import Confinement, Route
-from context_node.security.api_keys import KeyRing
-from context_node.security.key_format import Identity, Scope
 
 KNOWN_HOSTS_MAX = 1000
 PROTOCOL = "contextstore.v1"

@@ -12,14 +12,14 @@ from prometheus_client import CollectorRegistry
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.admission.streams import StreamBudget, StreamMemory
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.key_format import Identity
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
-from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import Overloaded, RateLimited, Unavailable
 from context_node.http.auth import ANYONE, Access
 from context_node.http.routing import Route
 from context_node.http.tickets import Ticket, Tickets
-from context_node.security.key_format import Identity
 from context_node.service.service import Service
 
 RETRY_S = 1

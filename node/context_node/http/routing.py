@@ -23,8 +23,8 @@ from typing import Any, get_type_hints
 
 from aiohttp import web
 
-from context_node.config.settings import HttpLimits
-from context_node.security.key_format import Scope
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.key_format import Scope
 
 
 class Confinement(Enum):

@@ -23,7 +23,7 @@ from aiohttp.typedefs import Handler
 
 from context_node.admission.fair_queue import Flow
 from context_node.admission.scheduler import Admission
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.http.environment import ENVIRONMENT, STREAMED_BYTES, HttpCounts
 from context_node.http.responses import encode_error
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from context_node.admission.fair_queue import FREE_BYTES_MIN
-from context_node.config.settings import MIB
+from context_node.base.config.settings import MIB
 from context_node.server.options import UNLIMITED_BYTES
 
 HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from context_node.admission.scheduler import Admission
 from context_node.admission.streams import StreamBudget
+from context_node.base.security.signing_key import signing_key
 from context_node.cluster.clock import ClusterClock
 from context_node.cluster.consistency_check import note_comparison
 from context_node.cluster.membership import StoreRemoved
@@ -32,7 +33,6 @@ from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.replication.replica import Replica, ReplicaOptions
 from context_node.replication.replica_store import ReplicaStore
-from context_node.security.signing_key import signing_key
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions

@@ -34,20 +34,22 @@ from prometheus_client import CollectorRegistry
 
 from context_node import __version__
 from context_node.admin import balancer
+from context_node.base.config.settings import Settings
+from context_node.base.security.api_keys import KeyFileError, KeyRing, keys_from_environment
+from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
+from context_node.base.security.files import Reloadable
+from context_node.base.security.tls import Credentials, TlsError, TlsFiles
+from context_node.base.telemetry.logs import configure_logging
+from context_node.base.telemetry.tracing import TracingError, create_tracer
 from context_node.cluster.members import address
 from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.compactors.runner import Compactors
-from context_node.config.settings import Settings
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.requests import ListContexts
 from context_node.formats.acceptance import find_rules
 from context_node.health.services import OutsideService
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
-from context_node.security.api_keys import KeyFileError, KeyRing, keys_from_environment
-from context_node.security.cluster_secrets import ClusterSecrets, SecretError
-from context_node.security.files import Reloadable
-from context_node.security.tls import Credentials, TlsError, TlsFiles
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
 from context_node.server.metrics import node_registry
@@ -60,8 +62,6 @@ from context_node.server.options import (
 )
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
-from context_node.telemetry.logs import configure_logging
-from context_node.telemetry.tracing import TracingError, create_tracer
 from context_node.tokens.counting import CACHE, load
 
 logger = logging.getLogger("contextstore.process")

@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from context_node.backoff import Backoff
-from context_node.security.cluster_secrets import ClusterSecrets
-from context_node.security.tls import Credentials
+from context_node.base.backoff import Backoff
+from context_node.base.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.tls import Credentials
 from context_node.transport.connection import PeerConnection
 from context_node.transport.frames import (
     BUSY,

@@ -16,7 +16,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from context_node.security.key_format import Scope, StoredKey, hashed, plain_key
+from context_node.base.security.key_format import Scope, StoredKey, hashed, plain_key
 from context_operator.resources import identity, names
 from context_operator.resources.spec import (
     GROUP,

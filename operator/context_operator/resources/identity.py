@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_node.security.key_format import StoredKey
+from context_node.base.security.key_format import StoredKey
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.results import ErrorResult
 from context_node.contexts.compaction.plan import Strategy
 from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy

@@ -11,8 +11,8 @@ from typing import Any
 import httpx
 from msgspec.structs import replace
 
-from context_node.security.api_keys import create_key, list_keys, write_keys
-from context_node.security.key_format import Scope
+from context_node.base.security.api_keys import create_key, list_keys, write_keys
+from context_node.base.security.key_format import Scope
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, three_nodes
 

@@ -13,7 +13,7 @@ from context_node.archive.archiver import Archiver
 from context_node.archive.batches import BatchLimits
 from context_node.archive.cold import ColdReads
 from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.config.settings import ArchiverOptions
+from context_node.base.config.settings import ArchiverOptions
 from support.machine.waiting import until
 from support.nodes.in_process import NodeLife, running
 

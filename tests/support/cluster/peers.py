@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any, ClassVar
 
-from context_node.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.transport.frames import TransportLimits
 from context_node.transport.handshake import PeerIdentity
 from context_node.transport.mesh import Transport

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from context_node.base.config.settings import CompactorOptions
 from context_node.compactors.runner import Compactors
-from context_node.config.settings import CompactorOptions
 from context_node.server.node import Node
 from support.api.http_api import Api
 from support.nodes.in_process import NodeLife, http_api, now_ms, running

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from context_node.admin import balancer
-from context_node.config.settings import MaintenanceLimits, ScrubOptions
+from context_node.base.config.settings import MaintenanceLimits, ScrubOptions
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import ReadWindow
 from context_node.placement.planner import MOVES_MAX

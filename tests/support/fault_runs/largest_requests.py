@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from context_node.backup.erasures import PART_EVENTS
-from context_node.config.settings import KIB
+from context_node.base.config.settings import KIB
 from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, NewMessage
 from context_node.contexts.api.searches import NOTES_TOKENS_MAX, TOKENS_MAX
 from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX

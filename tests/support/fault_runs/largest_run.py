@@ -26,7 +26,7 @@ from tempfile import TemporaryDirectory
 
 import aiohttp
 
-from context_node.config.settings import MIB, Settings
+from context_node.base.config.settings import MIB, Settings
 from context_node.http.app import all_routes
 from context_node.server.options import node_options
 from support.fault_runs.cluster_run import SETTLE_S, ClusterRun

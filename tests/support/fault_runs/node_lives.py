@@ -23,7 +23,7 @@ from typing import Any
 
 import apsw
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import ApiError, ContextNotFound, Overloaded
 from context_node.contexts.api.requests import (
     Append,

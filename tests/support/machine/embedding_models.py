@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
-from context_node.config.settings import EmbeddingOptions
+from context_node.base.config.settings import EmbeddingOptions
 from context_node.embeddings.model import PROBES
 from support.compactors.endpoints import Asked, endpoint
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.admin import ClusterAdmin
-from context_node.config.settings import ClusterOptions
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append
 from context_node.health.cluster_view import ClusterView

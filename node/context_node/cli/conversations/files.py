@@ -30,6 +30,7 @@ from typing import IO, Any, cast
 
 import msgspec
 
+from context_node.base.config.settings import HttpLimits
 from context_node.cli.conversations.rows import (
     CHAT_IDS,
     ROLES,
@@ -39,7 +40,6 @@ from context_node.cli.conversations.rows import (
     column,
     keep_in_metadata,
 )
-from context_node.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge
 from context_node.contexts.api.fields import Instructions, Tools
 from context_node.formats import chat_exports

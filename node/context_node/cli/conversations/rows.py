@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.formats import PARTS, FormatError, recognise
 from context_node.formats.chat_exports import read_sharegpt, timestamp
 from context_node.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields

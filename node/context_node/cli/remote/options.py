@@ -18,7 +18,7 @@ from typing import Any, ParamSpec, TypeVar
 import click
 from yarl import URL
 
-from context_node.security.cluster_secrets import ClusterSecrets, SecretError
+from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.server.exits import CannotStart, stopped_by
 
 P = ParamSpec("P")

@@ -19,7 +19,8 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.admission.scheduler import in_slices, in_thread, next_slice
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.key_format import Scope
 from context_node.contexts.api.errors import (
     ApiError,
     FileNotFound,
@@ -56,7 +57,6 @@ from context_node.messages.file_stubs import (
 from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_node.messages.parts import RESULT, part_kind
 from context_node.messages.shapes import FormatError
-from context_node.security.key_format import Scope
 from context_node.service.service import Service
 from context_node.tokens.counting import FILE_TOKENIZER, count_text_file, load
 from context_node.tokens.media import measure_content

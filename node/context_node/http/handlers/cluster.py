@@ -8,6 +8,7 @@ that a replaced administrator cannot undo the changes of its successor.
 import msgspec
 
 from context_node.admission.rates import KeyCounts
+from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.members import ShardMap
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
@@ -32,7 +33,6 @@ from context_node.http.schema.responses import (
     KeyUsage,
     NodePoliciesResponse,
 )
-from context_node.security.key_format import Identity, Scope
 
 BODY_BYTES_MAX = 64 * 1024
 SHARD = "/v1/cluster/shards/{shard}"

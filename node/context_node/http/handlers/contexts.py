@@ -10,7 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
+from context_node.base.security.key_format import Identity
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unavailable
 from context_node.contexts.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.contexts.api.requests import (
@@ -52,7 +53,6 @@ from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.messages.parts import encode_json
 from context_node.messages.shapes import FormatError
-from context_node.security.key_format import Identity
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 
 routes = Routes("Contexts", errors=WRITE_ERRORS)

@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import web
 
 from context_node.admission.scheduler import in_thread, next_slice
+from context_node.base.security.key_format import Scope
 from context_node.contexts.api.errors import InvalidRequest
 from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.contexts.api.views import NamedPolicyView, PolicyPreview
@@ -34,7 +35,6 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
 from context_node.http.schema.queries import PolicyQuery
 from context_node.http.schema.responses import PoliciesResponse
-from context_node.security.key_format import Scope
 
 routes = Routes("Policies")
 

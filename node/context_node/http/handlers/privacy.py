@@ -10,6 +10,7 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.admission.scheduler import in_slices
+from context_node.base.security.key_format import Scope
 from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
 from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.contexts.window.items import timestamp
@@ -26,7 +27,6 @@ from context_node.http.schema.responses import (
     ErasureResponse,
     exported_fields,
 )
-from context_node.security.key_format import Scope
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 

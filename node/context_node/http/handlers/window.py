@@ -4,6 +4,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
+from context_node.base.security.key_format import Scope
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.contexts.api.requests import (
     TOKEN_BUDGET_MAX,
@@ -26,7 +27,6 @@ from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
 from context_node.messages.shapes import FormatError
-from context_node.security.key_format import Scope
 
 routes = Routes("Window", errors=WRITE_ERRORS)
 

@@ -25,7 +25,7 @@ import msgspec
 from msgspec import inspect
 
 from context_node import formats
-from context_node.config.settings import HttpLimits
+from context_node.base.config.settings import HttpLimits
 from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_node.contexts.api.fields import Tokens
 from context_node.contexts.api.requests import NewMessage

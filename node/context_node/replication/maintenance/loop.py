@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from context_node.config.settings import MaintenanceLimits
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.engine import Engine

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from context_node.config.settings import ScrubOptions
+from context_node.base.config.settings import ScrubOptions
 from context_node.replication.engine import Engine
 from context_node.replication.replica import Replica
 from context_node.storage.disk import Worker

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from context_node.config.settings import ScrubOptions
+from context_node.base.config.settings import ScrubOptions
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.maintenance.scrub import FIRST_AFTER_S

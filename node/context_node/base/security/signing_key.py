@@ -6,7 +6,7 @@ It is in the data directory, because clients come back with both after a restart
 import os
 from pathlib import Path
 
-from context_node.security.files import replace_file
+from context_node.base.security.files import replace_file
 
 NAME = "signing.key"
 KEY_BYTES = 32

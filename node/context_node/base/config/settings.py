@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from context_node.config.specs import nested, setting, specs
+from context_node.base.config.specs import nested, setting, specs
 
 KIB, MIB, GIB = 2**10, 2**20, 2**30
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from context_node.security.files import Reloadable
+from context_node.base.security.files import Reloadable
 
 UTC_TIME, EXPLICIT_VERSION = 0x17, 0xA0
 CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)

@@ -29,8 +29,8 @@ from pathlib import Path
 
 import msgspec
 
-from context_node.security.files import Reloadable, replace_file
-from context_node.security.key_format import Identity, Scope, StoredKey, hashed, plain_key
+from context_node.base.security.files import Reloadable, replace_file
+from context_node.base.security.key_format import Identity, Scope, StoredKey, hashed, plain_key
 
 SECRET_BYTES = 32
 ID_BYTES = 6

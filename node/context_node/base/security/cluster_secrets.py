@@ -12,9 +12,9 @@ from collections.abc import Callable
 from hashlib import blake2b
 from pathlib import Path
 
-from context_node.security.api_keys import stored_key
-from context_node.security.files import Reloadable
-from context_node.security.key_format import Scope, StoredKey, plain_key
+from context_node.base.security.api_keys import stored_key
+from context_node.base.security.files import Reloadable
+from context_node.base.security.key_format import Scope, StoredKey, plain_key
 
 SECRET_BYTES_MIN = 16
 SECRETS_MAX = 2

@@ -20,8 +20,8 @@ from typing import Any, cast
 
 import click
 
-from context_node.config.settings import SPECS, Settings
-from context_node.config.specs import ENV_PREFIX, Spec, filled, with_field
+from context_node.base.config.settings import SPECS, Settings
+from context_node.base.config.specs import ENV_PREFIX, Spec, filled, with_field
 
 KNOWN_ENV = (
     "CONTEXTSTORE_CONFIG",
