@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.health.cluster_view import ClusterView, cluster_info
-from context_node.placement.planner import plan
+from context_node.control.health.cluster_view import ClusterView, cluster_info
+from context_node.control.placement.planner import plan
 from drivers.images import NEXT_VERSION
 from drivers.kubernetes_cli import Failed, apply, condition, get, kubectl, until
 from drivers.store_cluster import Cluster

@@ -38,7 +38,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
 import aiohttp
 
 import systems
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from processes import threads_cpu_s
 from results import Spread, spread
 from scaling_plot import plot

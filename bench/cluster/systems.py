@@ -16,8 +16,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
 
 import msgspec
 
-from context_node.health.cluster_view import ClusterView, cluster_info
-from context_node.placement.planner import MOVES_MAX, plan
+from context_node.control.health.cluster_view import ClusterView, cluster_info
+from context_node.control.placement.planner import MOVES_MAX, plan
 from peer_builds import PEERS
 from support.machine.ports import free_port
 

@@ -5,9 +5,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from context_node.admin import balancer
-from context_node.admin.client import AdminError
-from context_node.placement.model import TransferLeader
+from context_node.control.admin import balancer
+from context_node.control.admin.client import AdminError
+from context_node.control.placement.model import TransferLeader
 from context_operator.applier import Applier
 from context_operator.kube_client import KubeClient
 from context_operator.node_client import NodeClient, OperatorAdmin

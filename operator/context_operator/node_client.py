@@ -9,9 +9,9 @@ import ssl
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from context_node.admin import balancer
-from context_node.admin.client import AdminClient, AdminError, NotANode, TlsOptions
-from context_node.health.cluster_view import ClusterView, NodePolicies, SelfView
+from context_node.control.admin import balancer
+from context_node.control.admin.client import AdminClient, AdminError, NotANode, TlsOptions
+from context_node.control.health.cluster_view import ClusterView, NodePolicies, SelfView
 
 logger = logging.getLogger("contextstore.operator")
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from context_node.admin.client import AdminError
-from context_node.health.cluster_view import NodePolicies
+from context_node.control.admin.client import AdminError
+from context_node.control.health.cluster_view import NodePolicies
 from context_operator.applier import keep_owner
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.node_client import OperatorAdmin

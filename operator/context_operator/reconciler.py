@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
-from context_node.admin.client import AdminError
+from context_node.control.admin.client import AdminError
 from context_operator import pull_secrets, recreation, volumes
 from context_operator.applier import Applier, Foreign, keep_owner
 from context_operator.backups.keeper import BackupKeeper

@@ -7,7 +7,7 @@ import pytest
 
 from context_node.archive import copier
 from context_node.contexts.api.requests import Fork
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from support.archive.archive_calls import query
 from support.archive.archived_nodes import archived_node
 from support.files.stored_files import attach, content, readable, stored_bytes

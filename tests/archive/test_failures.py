@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from support.archive.archive_calls import (
     QUICK,
     append,

@@ -22,9 +22,9 @@ from context_node.contexts.shard.commands import (
     StoredMessage,
 )
 from context_node.contexts.shard.context import rowid
+from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
 from context_node.storage.state.snapshots import remove_database

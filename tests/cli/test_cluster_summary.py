@@ -8,15 +8,15 @@ import msgspec
 import pytest
 
 from context_node.cli.cluster.text import status_text
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ClusterView,
     NodeView,
     ReplicaView,
     ShardView,
 )
-from context_node.health.conditions import ABSENT, RUNBOOK, NodeCondition
-from context_node.health.headline import headline, is_healthy, sections
-from context_node.health.services import ServiceView
+from context_node.control.health.conditions import ABSENT, RUNBOOK, NodeCondition
+from context_node.control.health.headline import headline, is_healthy, sections
+from context_node.control.health.services import ServiceView
 
 
 def node(number: int, *conditions: str, **changes: Any) -> NodeView:

@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from contextstore import AsyncStore, Store
 from contextstore.core import shard_map
 from contextstore.core.exchange import (

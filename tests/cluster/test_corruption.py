@@ -10,7 +10,7 @@ import pytest
 
 from context_node.base.config.settings import ScrubOptions
 from context_node.contexts.api.errors import Unavailable
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.raft import ConfState
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD

@@ -17,7 +17,7 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from support.api.service_calls import append
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.nodes.clusters import TestCluster, cluster_admin, until

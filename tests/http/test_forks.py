@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.requests import Fork
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from context_node.service.transfer import forks
 from support.api.http_api import text
 from support.api.service_calls import append, history, list_ids

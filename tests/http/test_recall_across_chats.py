@@ -10,7 +10,7 @@ import pytest
 
 from context_node.base.security.api_keys import KeyRing, create_key
 from context_node.contexts.api.errors import Unavailable
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
 from support.api.http_api import Api

@@ -22,8 +22,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from context_node.health.cluster_view import ClusterView
-from context_node.health.headline import headline
+from context_node.control.health.cluster_view import ClusterView
+from context_node.control.health.headline import headline
 from context_operator.credentials.certificates import issue, make_authority
 from support.api.cluster_calls import call
 from support.archive.postgres import PostgresServer, postgres_server

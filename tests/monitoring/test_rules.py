@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import yaml  # type: ignore[import-untyped]
 
-from context_node.health.conditions import NodeCondition
-from context_node.health.services import OutsideService
+from context_node.control.health.conditions import NodeCondition
+from context_node.control.health.services import OutsideService
 from context_operator.resources import alerts
 from support.monitoring.prometheus import ALERTS, program, rules
 

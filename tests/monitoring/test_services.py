@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.health.cluster_view import ClusterView
+from context_node.control.health.cluster_view import ClusterView
 from context_operator.planning import service_health
 from context_operator.planning.observed import Observed
 from context_operator.resources.spec import parse_cluster

@@ -11,13 +11,13 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.admin.client import (
+from context_node.control.admin.client import (
     RESPONSE_BYTES_MAX,
     SELF_BYTES_MAX,
     AdminClient,
     NotANode,
 )
-from context_node.health.cluster_view import ClusterView, NodeView
+from context_node.control.health.cluster_view import ClusterView, NodeView
 from context_operator.node_client import NODES_MAX, NodeClient
 from context_operator.resources import names
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 import msgspec
 import pytest
 
-from context_node.health.cluster_view import NodeView
+from context_node.control.health.cluster_view import NodeView
 from context_operator.planning import machine_status, machines, plan, steps
 from context_operator.planning.observed import Desired, Observed, Pod, parse_pod
 from context_operator.planning.steps import Diagnosis

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from context_node.health.cluster_view import NodePolicies
+from context_node.control.health.cluster_view import NodePolicies
 from context_operator.planning.observed import (
     build_observed,
     choose_image,

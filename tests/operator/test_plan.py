@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_operator.planning import plan, steps
 from context_operator.planning.observed import Desired
 from context_operator.planning.shortfall import find_shortfall

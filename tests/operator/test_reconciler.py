@@ -13,7 +13,7 @@ from zlib import crc32
 
 import pytest
 
-from context_node.health.cluster_view import secret_name
+from context_node.control.health.cluster_view import secret_name
 from context_operator.resources import names
 from support.kubernetes.emulated_kubernetes import ApiError
 from support.kubernetes.operator_runner import Operator, Run

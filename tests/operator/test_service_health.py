@@ -8,7 +8,7 @@ import pytest
 
 from context_gateway.process import gateway as gateway_command
 from context_node.cli.cluster.text import age_text, status_text
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,
     NodeView,
@@ -16,7 +16,7 @@ from context_node.health.cluster_view import (
     ShardView,
     bytes_text,
 )
-from context_node.health.services import CONNECTING, HEALTHY, OutsideService, ServiceView
+from context_node.control.health.services import CONNECTING, HEALTHY, OutsideService, ServiceView
 from context_operator.planning.service_health import coarse_lag, to_reason
 from context_operator.resources import names
 from support.gateway.gateways import running_gateway

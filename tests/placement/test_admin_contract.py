@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from context_node.cluster import rpc
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,
     NodePolicies,

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.placement.machines import can_replace
-from context_node.placement.model import ClusterInfo, NodeInfo, ShardInfo, Step
+from context_node.control.placement.machines import can_replace
+from context_node.control.placement.model import ClusterInfo, NodeInfo, ShardInfo, Step
 from support.cluster.planned_cluster import (
     SYSTEM,
     Cluster,

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from context_node.placement.model import (
+from context_node.control.placement.model import (
     AddLearner,
     NodeInfo,
     PlacementPlan,
@@ -10,7 +10,7 @@ from context_node.placement.model import (
     Remove,
     TransferLeader,
 )
-from context_node.placement.planner import TRANSFERS_MAX, plan
+from context_node.control.placement.planner import TRANSFERS_MAX, plan
 from support.cluster.planned_cluster import (
     MANY,
     SYSTEM,

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.placement.min_cost_flow import Demand, spread
-from context_node.placement.model import ClusterInfo, NodeInfo, Promote
-from context_node.placement.planner import plan
+from context_node.control.placement.min_cost_flow import Demand, spread
+from context_node.control.placement.model import ClusterInfo, NodeInfo, Promote
+from context_node.control.placement.planner import plan
 from support.cluster.planned_cluster import (
     SYSTEM,
     Cluster,

@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
 from context_node.contexts.shard.audit import AuditFilter
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.service.contexts import clock_resets
 from support.api.service_calls import append, list_ids
 from support.machine.waiting import until

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from context_node.contexts.api.errors import ApiError, Unavailable
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.server import health
 from context_node.storage.errors import DiskFull
 from support.api.service_calls import append, history, message_texts

@@ -12,8 +12,8 @@ import pytest
 from context_node.contexts.api.errors import ContextNotFound, OutcomeUnknown
 from context_node.contexts.api.requests import Append, NewMessage, PutContext
 from context_node.contexts.api.results import CommandResult
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.pending import outcome_unknown
-from context_node.replication.shards import shard_for
 from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS, NodeLife, run

@@ -19,7 +19,7 @@ from context_node.contexts.api.errors import (
 )
 from context_node.contexts.api.requests import Append, ChooseBranch, Delta, NewText, PutPolicy
 from context_node.contexts.api.views import Frame
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
 from support.api.service_calls import append, message

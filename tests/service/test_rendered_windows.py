@@ -16,7 +16,7 @@ import pytest
 from context_node import formats
 from context_node.contexts.render import render_window
 from context_node.contexts.shard.commands import Rules
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from context_node.service.preparation import MessagePreparer
 from context_node.service.service import Service
 from context_node.service.windows import rendering, window_reads

@@ -24,8 +24,8 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.pending import OUTLIVE_ELECTIONS
-from context_node.replication.shards import shard_for
 from context_node.service.service import Service
 from simulation.growing import GrowingMessages
 from simulation.private_chats import PrivateChats

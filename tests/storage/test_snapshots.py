@@ -10,8 +10,8 @@ import pytest
 
 from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.contexts.api.requests import PutContext
+from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import HardState
-from context_node.replication.shards import shard_for
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
 from context_node.storage.log.records import RecoveredShard

@@ -11,10 +11,10 @@ import pytest
 from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError
 
 from context_node.base.security.key_format import Identity, Scope
+from context_node.control.placement.shard_ids import shard_for
 from context_node.http.auth import confine
 from context_node.http.responses import Forbidden
 from context_node.http.routing import Routes
-from context_node.replication.shards import shard_for
 from support.api.tenant_cluster import Caller, TenantCluster
 from support.machine.waiting import wait_until
 from support.media import png

@@ -3,7 +3,7 @@ and what does it hold?"""
 
 from grafana_foundation_sdk.builders import stat, timeseries
 
-from context_node.health.services import OutsideService
+from context_node.control.health.services import OutsideService
 from context_operator.resources.alerts import API, ERROR_SHARE_MAX, LATENCY_S_MAX
 from context_operator.resources.dashboard import BACKUP_AGE_MAX, CHOSEN
 from dashboard.panels import (

@@ -22,7 +22,7 @@ from context_node.contexts.api.errors import ApiError, Unprocessable, accepted
 from context_node.contexts.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.contexts.shard.context import Context, archived_upto
 from context_node.contexts.shard.file_state import split_chunks
-from context_node.health.services import ServiceHealth
+from context_node.control.health.services import ServiceHealth
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content

@@ -29,7 +29,7 @@ from context_node.contexts.shard.loads import (
     RowBatch,
 )
 from context_node.contexts.shard.policies import policy_decoder
-from context_node.replication.shards import shard_for
+from context_node.control.placement.shard_ids import shard_for
 from context_node.storage.state.packing import unpacked_bytes
 
 SPLIT_VERSION: Final = 2

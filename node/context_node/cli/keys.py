@@ -24,7 +24,7 @@ from context_node.base.security.key_format import Scope
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import with_client
 from context_node.cli.remote.options import json_option
-from context_node.health.cluster_view import bytes_text
+from context_node.control.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
 from contextstore import AsyncStore
 

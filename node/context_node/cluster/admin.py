@@ -24,7 +24,7 @@ from context_node.contexts.shard.cluster_state import (
     RaiseLevel,
     SetReplication,
 )
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ClusterView,
     NodePolicies,
     ReplicaDigest,

@@ -14,7 +14,7 @@ from context_node.cluster import rpc
 from context_node.cluster.endpoint import Endpoint
 from context_node.contexts.api.errors import accepted
 from context_node.contexts.shard.commands import Compare
-from context_node.health.cluster_view import ShardComparison
+from context_node.control.health.cluster_view import ShardComparison
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node

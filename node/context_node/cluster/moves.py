@@ -24,7 +24,7 @@ from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
 from context_node.contexts.api.errors import Unavailable, Unprocessable
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.raft import ChangeKind, ConfChangeRefused, NotLeader, ProposalDropped
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore

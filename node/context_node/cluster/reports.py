@@ -19,7 +19,7 @@ from context_node.cluster.clock import ClusterClock
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import MappedNode, Members, ShardMap, public_id
 from context_node.cluster.rpc import KEYS, REPORT, Report, ReportedShard
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.replication.quiescence import led_by
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node

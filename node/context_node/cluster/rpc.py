@@ -33,8 +33,8 @@ from context_node.contexts.shard.cluster_state import (
     RegisterNode,
     SetReplication,
 )
-from context_node.health.cluster_view import ArchiveView, NodePolicies
-from context_node.health.services import ServiceView
+from context_node.control.health.cluster_view import ArchiveView, NodePolicies
+from context_node.control.health.services import ServiceView
 from context_node.replication.shards import NotShardLeader
 from context_node.storage.state.rows import StateDigest
 

@@ -40,7 +40,7 @@ from context_node.contexts.api.errors import (
 from context_node.contexts.api.requests import Compact, NewMessage
 from context_node.contexts.api.results import Rewritten
 from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
-from context_node.health.services import HEALTHY, ServiceHealth
+from context_node.control.health.services import HEALTHY, ServiceHealth
 
 logger = logging.getLogger("contextstore.compactors")
 

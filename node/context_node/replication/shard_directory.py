@@ -2,8 +2,9 @@
 
 from context_node.contexts.api.errors import Unavailable
 from context_node.contexts.shard.cluster_state import BackupRecord
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD, shard_for
+from context_node.replication.shards import SYSTEM_SHARD
 
 
 class ShardDirectory:

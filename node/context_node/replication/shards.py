@@ -3,13 +3,9 @@
 The mapping of contexts to shards (`shard_for`) never changes in a cluster.
 """
 
-from functools import lru_cache
-from hashlib import blake2b
-from typing import Any, NewType
+from typing import Any
 
 from context_node.contexts.api.errors import Unavailable
-
-ShardId = NewType("ShardId", int)
 
 SYSTEM_SHARD = 65_535
 """The group for cluster-wide state. Context shards count from 0."""
@@ -31,15 +27,6 @@ def replica_id_on(node: int, random_bytes: bytes) -> int:
 def host_node(replica_id: int) -> int:
     """The number of the node that holds a replica."""
     return replica_id >> NODE_SHIFT
-
-
-@lru_cache(maxsize=16_384)
-def shard_for(context_id: str, count: int) -> ShardId:
-    """Return the shard of a context: the first 8 bytes, big-endian, of BLAKE2b (`digest_size=8`) of
-    its id, modulo the number of shards."""
-    return ShardId(
-        int.from_bytes(blake2b(context_id.encode(), digest_size=8).digest(), "big") % count
-    )
 
 
 class NotShardLeader(Unavailable):

@@ -16,7 +16,7 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.snapshot_transfer import SnapshotTransfers
 from context_node.cluster.status.members_watch import MembersWatch
 from context_node.cluster.status.reporter import LocalStatus, StatusReporter
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.replication.replica_store import ReplicaStore
 from context_node.server.options import NodeOptions
 from context_node.storage.disk import Worker

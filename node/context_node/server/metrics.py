@@ -18,8 +18,8 @@ from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.base.security.api_keys import KeyRing
 from context_node.compactors.runner import Compactors
 from context_node.compactors.scheduler import DueContexts
+from context_node.control.health.services import OutsideService, ServiceHealth
 from context_node.embeddings.store import EmbeddingCounters
-from context_node.health.services import OutsideService, ServiceHealth
 from context_node.http.middlewares import counter, gauge
 from context_node.replication.audit_log import erasure_counts
 from context_node.replication.shard_directory import ShardDirectory

@@ -24,10 +24,10 @@ from context_node.compactors.scheduler import Scheduler
 from context_node.contexts.api.errors import ApiError, Overloaded
 from context_node.contexts.shard.commands import NEWEST
 from context_node.contexts.shard.shard_state import Event
+from context_node.control.health.cluster_view import ArchiveView
+from context_node.control.health.conditions import NodeCondition
+from context_node.control.health.services import OutsideService, ServiceHealth
 from context_node.embeddings.store import remove_vectors
-from context_node.health.cluster_view import ArchiveView
-from context_node.health.conditions import NodeCondition
-from context_node.health.services import OutsideService, ServiceHealth
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub

@@ -33,7 +33,6 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from context_node import __version__
-from context_node.admin import balancer
 from context_node.base.config.settings import Settings
 from context_node.base.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
@@ -46,8 +45,9 @@ from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.compactors.runner import Compactors
 from context_node.contexts.api.errors import Overloaded, Unavailable
 from context_node.contexts.api.requests import ListContexts
+from context_node.control.admin import balancer
+from context_node.control.health.services import OutsideService
 from context_node.formats.acceptance import find_rules
-from context_node.health.services import OutsideService
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from context_node.cluster.members import recorded_nodes
 from context_node.cluster.membership import StoreCopied, StoreRemoved
-from context_node.health.conditions import NodeCondition
+from context_node.control.health.conditions import NodeCondition
 from context_node.replication.engine import Engine
 from context_node.replication.replica_store import ReplicaStore
 from context_node.server.cluster_parts import ClusterParts

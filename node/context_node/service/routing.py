@@ -31,9 +31,10 @@ from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
 from context_node.contexts.api.errors import Stale, Unavailable
 from context_node.contexts.shard.commands import Rules
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, shard_for
+from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 
 FREE_ATTEMPTS = 2
 """Attempts that make no other write wait. A late tool result always needs two."""

@@ -8,7 +8,7 @@ from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
 from context_node.cluster.members import ShardMap
 from context_node.contexts.shard.commands import Defaults, Rules
-from context_node.health.conditions import Readiness
+from context_node.control.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import msgspec
 
-from context_node.admin.client import AdminError
+from context_node.control.admin.client import AdminError
 from context_operator.backups import jobs
 from context_operator.kube_client import KubeClient
 from context_operator.node_client import OperatorAdmin

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from context_node.health.cluster_view import secret_name
+from context_node.control.health.cluster_view import secret_name
 from context_operator.applier import Applies, Foreign, keep_owner
 from context_operator.credentials.api_keys import previous_keys, read_keys, revocations
 from context_operator.credentials.context_keys import ContextKeyKeeper

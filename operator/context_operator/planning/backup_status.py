@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from context_node.health.cluster_view import bytes_text
+from context_node.control.health.cluster_view import bytes_text
 from context_operator.planning import job_state, wording
 from context_operator.planning.observed import Observed
 from context_operator.planning.status import merged

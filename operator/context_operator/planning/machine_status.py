@@ -3,8 +3,8 @@ shard. Each message names the machine and the next command."""
 
 from collections import Counter
 
-from context_node.health.cluster_view import ClusterView, lost_nodes, repaired_nodes
-from context_node.placement.machines import TOLERANT_VOTERS_MIN, can_spread, is_fatal
+from context_node.control.health.cluster_view import ClusterView, lost_nodes, repaired_nodes
+from context_node.control.placement.machines import TOLERANT_VOTERS_MIN, can_spread, is_fatal
 from context_operator.planning import wording
 from context_operator.planning.observed import (
     Desired,

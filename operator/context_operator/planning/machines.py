@@ -7,8 +7,13 @@ free machine was found: until then the old volume is the best chance of a full s
 
 from collections import Counter
 
-from context_node.health.cluster_view import ClusterView, ShardView, lost_nodes, repaired_nodes
-from context_node.placement.machines import TOLERANT_VOTERS_MIN, can_spread
+from context_node.control.health.cluster_view import (
+    ClusterView,
+    ShardView,
+    lost_nodes,
+    repaired_nodes,
+)
+from context_node.control.placement.machines import TOLERANT_VOTERS_MIN, can_spread
 from context_operator.planning.observed import (
     Desired,
     Observed,

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from msgspec.structs import replace
 
-from context_node.health.cluster_view import ClusterView, NodeView, SelfView, ShardView
+from context_node.control.health.cluster_view import ClusterView, NodeView, SelfView, ShardView
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object, TlsSpec
 from context_operator.resources.statefulset import restart_hash, template_hash

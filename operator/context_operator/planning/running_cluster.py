@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from context_node.health.cluster_view import ClusterView, NodeView
-from context_node.placement.planner import largest_odd
+from context_node.control.health.cluster_view import ClusterView, NodeView
+from context_node.control.placement.planner import largest_odd
 from context_operator.planning import machines, wording
 from context_operator.planning.observed import (
     Desired,

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from context_node.health.cluster_view import ClusterView
+from context_node.control.health.cluster_view import ClusterView
 from context_operator.planning.health import find_condition
 from context_operator.planning.observed import Desired, Observed, members_by_ordinal
 from context_operator.planning.steps import Diagnosis

@@ -6,8 +6,8 @@ A node without a report counts neither as healthy nor as unhealthy.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from context_node.health.cluster_view import ArchiveView, bytes_text
-from context_node.health.services import CONNECTING, SERVICE_RUNBOOK, OutsideService
+from context_node.control.health.cluster_view import ArchiveView, bytes_text
+from context_node.control.health.services import CONNECTING, SERVICE_RUNBOOK, OutsideService
 from context_operator.planning.observed import Observed
 from context_operator.planning.steps import Diagnosis
 from context_operator.resources import names

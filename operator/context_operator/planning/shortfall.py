@@ -2,8 +2,8 @@
 
 from collections.abc import Collection
 
-from context_node.health.cluster_view import ClusterView, ShardView
-from context_node.health.conditions import RUNBOOK, NodeCondition
+from context_node.control.health.cluster_view import ClusterView, ShardView
+from context_node.control.health.conditions import RUNBOOK, NodeCondition
 from context_operator.planning import wording
 from context_operator.planning.observed import Observed, members_by_ordinal
 from context_operator.planning.steps import Diagnosis

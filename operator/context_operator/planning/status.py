@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from context_node.health.cluster_view import NodeView
-from context_node.health.conditions import ABSENT
+from context_node.control.health.cluster_view import NodeView
+from context_node.control.health.conditions import ABSENT
 from context_operator.planning import health, machine_status, service_health, upgrade, wording
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size

@@ -10,9 +10,9 @@ A cluster is a pair of the labels `namespace` and `job`. Every alert keeps both.
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from context_node.health import conditions
-from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
-from context_node.health.services import SERVICE_RUNBOOK, OutsideService
+from context_node.control.health import conditions
+from context_node.control.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
+from context_node.control.health.services import SERVICE_RUNBOOK, OutsideService
 
 Rule = dict[str, object]
 

@@ -4,7 +4,7 @@ from support.contexts.planted import Mutant
 
 MARK = "context_node.storage.sqlite"
 LOG_FILE = "context_node.storage.log.log_file"
-PLANNER = "context_node.placement.planner"
+PLANNER = "context_node.control.placement.planner"
 
 MUTANTS = (
     Mutant(

@@ -5,7 +5,7 @@ from dataclasses import replace
 from itertools import combinations
 from random import Random
 
-from context_node.placement.model import (
+from context_node.control.placement.model import (
     AddLearner,
     ClusterInfo,
     NodeInfo,
@@ -17,7 +17,7 @@ from context_node.placement.model import (
     Step,
     TransferLeader,
 )
-from context_node.placement.planner import TRANSFERS_MAX, plan
+from context_node.control.placement.planner import TRANSFERS_MAX, plan
 
 SYSTEM = 65535
 MANY = 1_000

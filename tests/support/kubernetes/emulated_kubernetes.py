@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import msgspec
 from aiohttp import web
 
-from context_node.placement.model import AddLearner, Promote, Remove, TransferLeader
+from context_node.control.placement.model import AddLearner, Promote, Remove, TransferLeader
 from context_operator.credentials.entries import entries
 from context_operator.resources import names, statefulset
 from support.kubernetes.operated_cluster import World

@@ -8,9 +8,9 @@ shard, starts the cluster twice, or removes a member that has replicas.
 
 from dataclasses import dataclass, field
 
-from context_node.admin.balancer import shards_in_need
 from context_node.cluster.status.overview import combined_archive
-from context_node.health.cluster_view import (
+from context_node.control.admin.balancer import shards_in_need
+from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,
     NodeView,
@@ -19,9 +19,9 @@ from context_node.health.cluster_view import (
     cluster_info,
     with_repairs,
 )
-from context_node.health.services import ServiceView
-from context_node.placement.model import AddLearner, Promote, Remove, Step, TransferLeader
-from context_node.placement.planner import plan as plan_placement
+from context_node.control.health.services import ServiceView
+from context_node.control.placement.model import AddLearner, Promote, Remove, Step, TransferLeader
+from context_node.control.placement.planner import plan as plan_placement
 from context_operator.planning import steps
 from context_operator.planning.observed import Observed, Pod
 

@@ -14,7 +14,7 @@ from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.admin import ClusterAdmin
 from context_node.contexts.api.errors import ApiError
 from context_node.contexts.api.requests import Append
-from context_node.health.cluster_view import ClusterView
+from context_node.control.health.cluster_view import ClusterView
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.cluster_parts import ClusterParts
 from support.api.service_calls import message

@@ -40,7 +40,7 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.contexts.api.fields import RETENTION_UNITS
 from context_node.contexts.shard.retention import parse_duration_s
 from context_node.contexts.window.items import timestamp
-from context_node.health.cluster_view import bytes_text
+from context_node.control.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
 
 LACKS_FILES = 3

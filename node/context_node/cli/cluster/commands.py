@@ -24,14 +24,14 @@ import click
 import msgspec
 from tqdm import tqdm  # type: ignore[import-untyped]
 
-from context_node.admin import balancer
-from context_node.admin.client import AdminClient, AdminError, TlsOptions
 from context_node.base.security.files import replace_file
 from context_node.cli.cluster.text import comparison_text, shard_name, status_text
 from context_node.cli.remote.options import json_option, node_options, own_key, resumable, trusted
-from context_node.health.cluster_view import ClusterView, cluster_info, secret_name
-from context_node.health.headline import headline, is_healthy
-from context_node.placement.planner import MOVES_MAX, plan
+from context_node.control.admin import balancer
+from context_node.control.admin.client import AdminClient, AdminError, TlsOptions
+from context_node.control.health.cluster_view import ClusterView, cluster_info, secret_name
+from context_node.control.health.headline import headline, is_healthy
+from context_node.control.placement.planner import MOVES_MAX, plan
 from context_node.server.exits import WORK_FAILED, WorkFailed
 
 REBALANCE_EVERY_S = 0.3

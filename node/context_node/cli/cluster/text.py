@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ClusterView,
     NodeView,
     ReplicaView,
@@ -10,9 +10,9 @@ from context_node.health.cluster_view import (
     ShardView,
     bytes_text,
 )
-from context_node.health.conditions import ABSENT, NodeCondition
-from context_node.health.headline import headline, reasons, sections
-from context_node.health.services import CONNECTING, OutsideService
+from context_node.control.health.conditions import ABSENT, NodeCondition
+from context_node.control.health.headline import headline, reasons, sections
+from context_node.control.health.services import CONNECTING, OutsideService
 
 SYSTEM_NAME = "system"
 NODE_COLUMNS = (

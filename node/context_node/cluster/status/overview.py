@@ -9,7 +9,7 @@ from context_node.cluster.rpc import Follower, NodeStatus, ReplicaStatus
 from context_node.cluster.status.members_watch import MemberAbsence
 from context_node.contexts.shard.cluster_state import NodeRecord
 from context_node.contexts.window.items import timestamp
-from context_node.health.cluster_view import (
+from context_node.control.health.cluster_view import (
     ArchiveView,
     BackupView,
     ClusterView,
@@ -17,9 +17,9 @@ from context_node.health.cluster_view import (
     ReplicaView,
     ShardView,
 )
-from context_node.health.headline import headline, sections
-from context_node.health.services import combined_services
-from context_node.placement.planner import largest_odd
+from context_node.control.health.headline import headline, sections
+from context_node.control.health.services import combined_services
+from context_node.control.placement.planner import largest_odd
 from context_node.replication.shards import SYSTEM_SHARD, host_node
 
 Absence = Callable[[NodeRecord], MemberAbsence]

@@ -23,9 +23,14 @@ from context_node.cluster.status.members_watch import MemberAbsence
 from context_node.cluster.status.overview import cluster_view
 from context_node.contexts.shard.cluster_state import NodeRecord
 from context_node.contexts.shard.policies import Policy
-from context_node.health.cluster_view import ArchiveView, ClusterView, NodePolicies, SelfView
-from context_node.health.conditions import NodeCondition, Readiness
-from context_node.health.services import OutsideService, ServiceHealth, ServiceView
+from context_node.control.health.cluster_view import (
+    ArchiveView,
+    ClusterView,
+    NodePolicies,
+    SelfView,
+)
+from context_node.control.health.conditions import NodeCondition, Readiness
+from context_node.control.health.services import OutsideService, ServiceHealth, ServiceView
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import FIRST_NODE, ReplicaStore
 

@@ -12,7 +12,7 @@ from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.members import ShardMap
 from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.health.cluster_view import ClusterView, SelfView, ShardComparison
+from context_node.control.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.calls import Call
 from context_node.http.environment import Environment
 from context_node.http.routing import ADMIN, HANDLER, READ, SHARED, Routes

@@ -29,7 +29,7 @@ from context_node.contexts.api.fields import (
 from context_node.contexts.api.searches import RecallResult
 from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.contexts.shard.audit import Cause
-from context_node.health.cluster_view import NodePolicies
+from context_node.control.health.cluster_view import NodePolicies
 
 CONFIG_FIELDS = (
     *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),

@@ -8,7 +8,7 @@ from pathlib import Path
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 from context_node.base.security.files import LOOK_S, WatchedSecret
-from context_node.health.services import ServiceHealth
+from context_node.control.health.services import ServiceHealth
 
 PROBE_S = 20.0
 """Interval between probes."""

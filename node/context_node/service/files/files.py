@@ -53,6 +53,7 @@ from context_node.contexts.shard.file_state import (
     split_chunks,
 )
 from context_node.contexts.window.items import FileRef
+from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import (
     Speller,
@@ -63,7 +64,6 @@ from context_node.messages.file_stubs import (
     split_at_stubs,
 )
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 

@@ -17,8 +17,8 @@ from context_node.contexts.shard.audit import Actor
 from context_node.contexts.shard.context import read_meta
 from context_node.contexts.shard.index_terms import scalar_text
 from context_node.contexts.shard.list_filter import ListFilter
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.lookups import stored_replica
 from context_node.service.positions import find_positions

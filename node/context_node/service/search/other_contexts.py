@@ -31,8 +31,8 @@ from context_node.contexts.shard.sharing import RecallScope, title_of
 from context_node.contexts.window.extents import Listed
 from context_node.contexts.window.notes import find_sentences, note_weight, words_in
 from context_node.contexts.window.ranges import merged
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.search import ranking
 from context_node.search.words import query_terms
 from context_node.service.history import HistoryReader

@@ -42,9 +42,9 @@ from context_node.contexts.shard.list_filter import ListFilter, Position
 from context_node.contexts.shard.sharing import title_of
 from context_node.contexts.window.items import timestamp
 from context_node.contexts.window.ranges import Range
+from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.search import ranking
 from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
 from context_node.search.words import iter_stems, query_terms

@@ -56,11 +56,11 @@ from context_node.contexts.shard.sharing import Sharing
 from context_node.contexts.window.extents import Extent, WithBody, without_shared
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
 from context_node.contexts.window.ranges import without
+from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.parts import encode_json
 from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_QUERY, patched_rows
 from context_node.service.lookups import describe_context, find_context, find_with_memory

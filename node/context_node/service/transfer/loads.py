@@ -50,8 +50,8 @@ from context_node.contexts.shard.message_ids import is_id_digest
 from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
 from context_node.contexts.window.items import info_decoder
 from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
+from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
-from context_node.replication.shards import shard_for
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write

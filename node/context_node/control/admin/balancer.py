@@ -11,8 +11,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-from context_node.health.cluster_view import ClusterView, ShardView, cluster_info, with_repairs
-from context_node.placement.model import (
+from context_node.control.health.cluster_view import (
+    ClusterView,
+    ShardView,
+    cluster_info,
+    with_repairs,
+)
+from context_node.control.placement.model import (
     AddLearner,
     PlacementPlan,
     Promote,
@@ -20,7 +25,7 @@ from context_node.placement.model import (
     Step,
     TransferLeader,
 )
-from context_node.placement.planner import MOVES_MAX, largest_odd, plan
+from context_node.control.placement.planner import MOVES_MAX, largest_odd, plan
 
 logger = logging.getLogger("contextstore.balancer")
 

@@ -14,10 +14,10 @@ import hashlib
 import msgspec
 from msgspec.structs import replace
 
-from context_node.health.conditions import NodeCondition
-from context_node.health.services import ServiceView
-from context_node.placement.machines import can_replace
-from context_node.placement.model import ClusterInfo, NodeInfo, ReplicaInfo, ShardInfo
+from context_node.control.health.conditions import NodeCondition
+from context_node.control.health.services import ServiceView
+from context_node.control.placement.machines import can_replace
+from context_node.control.placement.model import ClusterInfo, NodeInfo, ReplicaInfo, ShardInfo
 
 
 class ReplicaView(msgspec.Struct, frozen=True):

@@ -15,7 +15,12 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
-from context_node.health.cluster_view import ClusterView, NodePolicies, SelfView, ShardComparison
+from context_node.control.health.cluster_view import (
+    ClusterView,
+    NodePolicies,
+    SelfView,
+    ShardComparison,
+)
 
 T = TypeVar("T")
 

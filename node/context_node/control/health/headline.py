@@ -4,11 +4,11 @@ and the console begin with it."""
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
-from context_node.health import conditions
-from context_node.health.cluster_view import ClusterView, NodeView
-from context_node.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
-from context_node.health.services import SERVICE_RUNBOOK, OutsideService
-from context_node.placement.planner import largest_odd
+from context_node.control.health import conditions
+from context_node.control.health.cluster_view import ClusterView, NodeView
+from context_node.control.health.conditions import ABSENT, MISSING, RUNBOOK, NodeCondition
+from context_node.control.health.services import SERVICE_RUNBOOK, OutsideService
+from context_node.control.placement.planner import largest_odd
 
 _PHRASES: Mapping[NodeCondition, tuple[str, str]] = {
     NodeCondition.DATA_LOST: ("{} has lost its data", "{} have lost their data"),

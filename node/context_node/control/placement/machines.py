@@ -6,7 +6,7 @@ Machines lie inside zones. A node that names no machine is taken to have one of 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
-from context_node.placement.model import ClusterInfo, NodeInfo
+from context_node.control.placement.model import ClusterInfo, NodeInfo
 
 TOLERANT_VOTERS_MIN = 3
 """Fewest voters with which a shard survives the loss of one."""

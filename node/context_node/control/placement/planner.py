@@ -22,15 +22,15 @@ rebalance|drain` and the operator use the same planner.
 from collections.abc import Collection, Mapping, Sequence
 from itertools import combinations, product
 
-from context_node.placement.machines import (
+from context_node.control.placement.machines import (
     TOLERANT_VOTERS_MIN,
     can_spread,
     machine_of,
     survives_any,
     zones_of,
 )
-from context_node.placement.min_cost_flow import Demand, spread
-from context_node.placement.model import (
+from context_node.control.placement.min_cost_flow import Demand, spread
+from context_node.control.placement.model import (
     AddLearner,
     ClusterInfo,
     NodeInfo,
