@@ -18,9 +18,9 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
-from context_node.contexts.shard.commands import Defaults
 from context_node.formats import acceptance
 from context_node.formats.acceptance import read_name
+from context_node.state.shard.commands import Defaults
 
 TABLE = Path(acceptance.__file__).parent / "models.toml"
 MEMBER = "litellm/model_prices_and_context_window_backup.json"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from context_node import formats, tokens
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
 
 Message = dict[str, Any]
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from context_node import tokens
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
 from context_node.formats.acceptance import model_named
+from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
 
 Json = dict[str, Any]
 

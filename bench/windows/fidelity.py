@@ -23,12 +23,12 @@ import msgspec
 
 from bills import print_bills
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.api.errors import ApiError, TooLarge
-from context_node.contexts.api.results import ErrorResult
-from context_node.contexts.shard.commands import AppendMessages, Defaults
 from context_node.formats import FORMATS
 from context_node.http.schema.parsing import read_message
 from context_node.service.preparation import prepare_all
+from context_node.state.api.errors import ApiError, TooLarge
+from context_node.state.api.results import ErrorResult
+from context_node.state.shard.commands import AppendMessages, Defaults
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES

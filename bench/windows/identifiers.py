@@ -23,21 +23,21 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from coding_runs import read_runs
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.compaction.plan import Strategy
-from context_node.contexts.shard.commands import (
+from context_node.http.schema.parsing import read_message
+from context_node.messages.compression import Compression
+from context_node.messages.parts import saved_tokens
+from context_node.service.preparation import prepare_all
+from context_node.state.apply.machine import Machine
+from context_node.state.compaction.plan import Strategy
+from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
     PolicySpec,
     PutConfig,
     Rules,
 )
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.window.items import Item
-from context_node.http.schema.parsing import read_message
-from context_node.messages.compression import Compression
-from context_node.messages.parts import saved_tokens
-from context_node.service.preparation import prepare_all
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.window.items import Item
 from context_node.tokens import DEFAULT_TOKENIZER, count_text
 from support.formats.datasets import read_conversations, tau_bench
 

@@ -14,18 +14,18 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.commands import (
+from context_node.service.preparation import prepare_all
+from context_node.state.api.requests import NewMessage
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
     PolicySpec,
     PutConfig,
     Rules,
 )
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.window.items import LIVE, Item
-from context_node.service.preparation import prepare_all
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.window.items import LIVE, Item
 from context_node.tokens import DEFAULT_TOKENIZER
 
 Json = dict[str, Any]

@@ -16,11 +16,11 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.commands import AppendMessages, Defaults, PutConfig, Rules
-from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.items import LIVE
+from context_node.state.api.requests import NewMessage
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.commands import AppendMessages, Defaults, PutConfig, Rules
+from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.state.window.items import LIVE
 from context_node.tokens import count_parts
 
 WIDTH, MARGIN = 830, 24

@@ -22,7 +22,7 @@ def next_dockerfile(image: str) -> str:
     command = (
         f"sed -i 's/^Version: .*/Version: {NEXT_VERSION}/' $(python3 -c \"{folder}\")/METADATA"
     )
-    module = "import context_node.contexts.shard.commands as c"
+    module = "import context_node.state.shard.commands as c"
     level = (
         f"sed -i 's/^NEWEST: Final = /&1 + /' $(python3 -c \"{module}; print(c.__file__)\")"
         f' && python3 -c "{module}; assert c.NEWEST > 1"'

@@ -18,7 +18,7 @@ from context_node.admission.scheduler import (
     wait_to_hold,
 )
 from context_node.base.config.settings import MIB, AdmissionLimits
-from context_node.contexts.api.errors import Overloaded
+from context_node.state.api.errors import Overloaded
 from support.machine.waiting import until
 
 

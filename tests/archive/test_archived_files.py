@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from context_node.archive import copier
-from context_node.contexts.api.requests import Fork
 from context_node.control.placement.shard_ids import shard_for
+from context_node.state.api.requests import Fork
 from support.archive.archive_calls import query
 from support.archive.archived_nodes import archived_node
 from support.files.stored_files import attach, content, readable, stored_bytes

@@ -3,7 +3,7 @@ when the source is purged there too (H6)."""
 
 from pathlib import Path
 
-from context_node.contexts.api.requests import Append, Fork
+from context_node.state.api.requests import Append, Fork
 from support.api.service_calls import history, message
 from support.archive.archived_nodes import archived_node
 from support.nodes.in_process import run

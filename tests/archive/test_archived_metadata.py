@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from context_node.contexts.api.requests import Append, PatchMetadata
+from context_node.state.api.requests import Append, PatchMetadata
 from support.api.service_calls import history, message
 from support.archive.archive_rows import query
 from support.archive.archived_nodes import archived_node

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from context_node.archive.postgres import Postgres
-from context_node.contexts.api.requests import PutContext
+from context_node.state.api.requests import PutContext
 from support.api.service_calls import append
 from support.archive.archive_rows import query
 from support.archive.archived_nodes import archived_node

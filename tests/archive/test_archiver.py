@@ -15,10 +15,10 @@ from context_node.archive.errors import ArchiveError
 from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.base.backoff import Backoff
 from context_node.base.config.settings import ArchiverOptions
-from context_node.contexts.shard.shard_state import Event
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
-from context_node.storage.state.audit import NumberedEvent
+from context_node.state.shard.shard_state import Event
+from context_node.storage.databases.audit import NumberedEvent
 from support.machine.waiting import until
 
 FIXED: dict[str, Any] = {"cluster_id": lambda: "c" * 32, "now_ms": lambda: 0, "jitter": lambda: 0.0}

@@ -8,7 +8,7 @@ import pytest
 
 from context_node.backup.catalog import find_backup
 from context_node.backup.offline.repair import LOST_TEXT
-from context_node.contexts.api.requests import Fork, PutContext
+from context_node.state.api.requests import Fork, PutContext
 from support.api.service_calls import append, history, message_texts
 from support.archive.archived_nodes import archived_node
 from support.backups.backed_up_nodes import back_up

@@ -11,13 +11,15 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import (
+from context_node.service import history as node_history
+from context_node.service.streams import subscriptions
+from context_node.state.api.errors import (
     ApiError,
     ArchiveUnavailable,
     ContextNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import (
+from context_node.state.api.requests import (
     Append,
     ChooseBranch,
     Compact,
@@ -26,8 +28,6 @@ from context_node.contexts.api.requests import (
     PutContext,
     ReadWindow,
 )
-from context_node.service import history as node_history
-from context_node.service.streams import subscriptions
 from support.api.cluster_calls import call
 from support.api.service_calls import append, message
 from support.archive import archive_rows

@@ -13,9 +13,9 @@ from context_node.archive.cold import WAITING_MAX, ColdReads
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.archive.rows import ArchivedContext, column_values, message_row
-from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
-from context_node.contexts.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
-from context_node.contexts.shard.commands import StoredMessage
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
+from context_node.state.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
+from context_node.state.shard.commands import StoredMessage
 from support.api.service_calls import append
 from support.archive.archive_rows import query
 from support.archive.archived_nodes import ArchivedNode, archived_node

@@ -7,7 +7,7 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from context_node.contexts.api.errors import ArchiveUnavailable
+from context_node.state.api.errors import ArchiveUnavailable
 from support.api.service_calls import append
 from support.archive.archive_rows import query
 from support.archive.archived_nodes import ArchivedNode, archived_node

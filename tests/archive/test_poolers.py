@@ -9,7 +9,7 @@ import pytest
 
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.contexts.api.requests import PolicyChoice, PutContext
+from context_node.state.api.requests import PolicyChoice, PutContext
 from support.api.service_calls import append
 from support.archive.archive_calls import query
 from support.archive.archived_nodes import archived_node

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from context_node.contexts.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from context_node.server.metrics import Metrics, archive_metrics, node_metrics
+from context_node.state.api.requests import Append, PatchMetadata, PolicyChoice, PutContext
 from support.api.service_calls import append, message
 from support.archive.archive_calls import rows_with
 from support.archive.archive_rows import query

@@ -15,13 +15,13 @@ from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupFailed
 from context_node.backup.layers import read_policies
 from context_node.backup.pages import ArchivedQuery, Query, RowsQuery
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.requests import Append, Fork, PutContext, PutPolicy
-from context_node.contexts.shard.cluster_state import ClusterState
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.packing import unpack
-from context_node.storage.state.rows import MachineRecord
-from context_node.storage.state.tables import SCHEMA
+from context_node.state.api.errors import ApiError
+from context_node.state.api.requests import Append, Fork, PutContext, PutPolicy
+from context_node.state.shard.cluster_state import ClusterState
+from context_node.storage.databases.packing import unpack
+from context_node.storage.databases.rows import MachineRecord
+from context_node.storage.databases.tables import SCHEMA
 from support.api.service_calls import append, message
 from support.archive.archived_nodes import archived_node
 from support.archive.postgres import postgres_server

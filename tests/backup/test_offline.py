@@ -13,22 +13,22 @@ from context_node.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
 from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.pages import Origin
 from context_node.cli.backup.creation import FileSource
-from context_node.contexts.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
-from context_node.contexts.shard.commands import (
+from context_node.control.placement.shard_ids import shard_for
+from context_node.raft import ConfState
+from context_node.replication.replica import Replica
+from context_node.state.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
+from context_node.state.shard.commands import (
     Archived,
     NoteArchived,
     PatchMetadataCommand,
     Rules,
     StoredMessage,
 )
-from context_node.contexts.shard.context import rowid
-from context_node.control.placement.shard_ids import shard_for
-from context_node.raft import ConfState
-from context_node.replication.replica import Replica
+from context_node.state.shard.context import rowid
+from context_node.storage.databases.snapshots import remove_database
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import PAGE_BYTES, connect
-from context_node.storage.state.snapshots import remove_database
-from context_node.storage.state.state_store import StateStore
 from support.api.service_calls import append, history, list_ids, message, message_texts
 from support.backups.restored_nodes import folder, random_step, restore, visible
 from support.disks.backed_up_tables import COPIED_COLUMNS

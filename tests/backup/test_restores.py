@@ -12,17 +12,17 @@ from context_node.backup.catalog import list_entries, manifest_path, newest_of_c
 from context_node.backup.destination import Destination
 from context_node.backup.format import Manifest
 from context_node.backup.resharding import plan_restore, restore_id
-from context_node.contexts.api.errors import Unavailable, Unprocessable
-from context_node.contexts.api.requests import (
+from context_node.service.transfer import backups
+from context_node.state.api.errors import Unavailable, Unprocessable
+from context_node.state.api.requests import (
     Append,
     PolicyChoice,
     PutContext,
     PutPolicy,
     ReadWindow,
 )
-from context_node.contexts.shard.audit import Actor
-from context_node.contexts.shard.loads import EndRestore, LoadPart
-from context_node.service.transfer import backups
+from context_node.state.shard.audit import Actor
+from context_node.state.shard.loads import EndRestore, LoadPart
 from support.api.service_calls import append, list_ids, message
 from support.backups.backed_up_nodes import back_up
 from support.backups.restored_nodes import (

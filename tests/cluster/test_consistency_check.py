@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.requests import Append
-from context_node.contexts.shard import commands
-from context_node.contexts.shard.commands import Compare
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.api.errors import ApiError
+from context_node.state.api.requests import Append
+from context_node.state.shard import commands
+from context_node.state.shard.commands import Compare
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageFailed
 from context_node.storage.sqlite import connect

@@ -11,10 +11,10 @@ import pytest
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.connections import MemberConnections
 from context_node.cluster.rpc import RAFT
-from context_node.contexts.api.errors import ApiError, Unavailable
-from context_node.contexts.api.requests import Append
 from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import MessageKind, peek_message
+from context_node.state.api.errors import ApiError, Unavailable
+from context_node.state.api.requests import Append
 from context_node.storage.errors import DiskFull
 from context_node.transport.handshake import PeerIdentity
 from support.api.service_calls import append, everything, history, message, message_texts

@@ -9,8 +9,8 @@ import pytest
 
 from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.membership import StoreRemoved
-from context_node.contexts.api.errors import Unavailable, Unprocessable
-from context_node.contexts.api.requests import PutPolicy
+from context_node.state.api.errors import Unavailable, Unprocessable
+from context_node.state.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed
 from support.api.service_calls import append, history, message_texts
 from support.machine.ports import free_port

@@ -11,11 +11,11 @@ import pytest
 
 from context_node.cluster import moves
 from context_node.cluster.heartbeat import Pauses
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.requests import Append
 from context_node.raft import Role
 from context_node.replication.leadership_log import Leaderships, Loss
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.api.errors import ApiError
+from context_node.state.api.requests import Append
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import NodeLife, run

@@ -9,10 +9,10 @@ import pytest
 
 from context_node.cluster import rpc
 from context_node.cluster.status import members_watch
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.cluster_state import RegisterNode
 from context_node.control.health.conditions import NodeCondition
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.cluster_state import RegisterNode
 from context_node.storage.errors import StorageFailed
 from support.machine.ports import free_port
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until

@@ -11,13 +11,13 @@ from aiohttp import web
 
 from context_node.base.config.settings import CompactorOptions
 from context_node.compactors.runner import Compactors
-from context_node.contexts.api.requests import (
+from context_node.control.placement.shard_ids import shard_for
+from context_node.state.api.requests import (
     PolicyChoice,
     PutContext,
     PutPolicy,
     ReadWindow,
 )
-from context_node.control.placement.shard_ids import shard_for
 from support.api.service_calls import append
 from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.nodes.clusters import TestCluster, cluster_admin, until

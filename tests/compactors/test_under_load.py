@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.contexts.api.requests import Append, ReadWindow
+from context_node.state.api.requests import Append, ReadWindow
 from support.api.service_calls import message
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint

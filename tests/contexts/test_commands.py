@@ -5,9 +5,10 @@ from typing import get_args
 import msgspec
 import pytest
 
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
-from context_node.contexts.shard.cluster_state import (
+from context_node.messages.parts import CALL, TEXT, PartInfo
+from context_node.state.api.requests import NewMessage
+from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
+from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
     MarkNode,
@@ -16,7 +17,7 @@ from context_node.contexts.shard.cluster_state import (
     RegisterNode,
     SetReplication,
 )
-from context_node.contexts.shard.commands import (
+from context_node.state.shard.commands import (
     AppendMessages,
     Archived,
     BeginRun,
@@ -60,8 +61,8 @@ from context_node.contexts.shard.commands import (
     decode_command,
     encode_command,
 )
-from context_node.contexts.shard.file_state import EndUpload, MoveFile, StoreChunk, Upload
-from context_node.contexts.shard.loads import (
+from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk, Upload
+from context_node.state.shard.loads import (
     BeginRestore,
     Completion,
     ContextEnd,
@@ -70,12 +71,11 @@ from context_node.contexts.shard.loads import (
     LoadRows,
     RowBatch,
 )
-from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
-from context_node.contexts.shard.sharing import RecallScope
-from context_node.contexts.window.items import Info, info_decoder, info_encoder
-from context_node.contexts.window.preambles import Sizes
-from context_node.messages.parts import CALL, TEXT, PartInfo
+from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.state.shard.retention import ForgetKeys, WatchRetention
+from context_node.state.shard.sharing import RecallScope
+from context_node.state.window.items import Info, info_decoder, info_encoder
+from context_node.state.window.preambles import Sizes
 
 PREPARED = PreparedMessage(
     "user", b'"role":"user"', 9, (PartInfo(TEXT, "text", 5),), b"d" * 16, "m", True, 8, True

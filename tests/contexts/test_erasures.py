@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import VersionGone
-from context_node.contexts.apply.checks import window_basis
-from context_node.contexts.apply.pins import find_unit
-from context_node.contexts.shard.commands import (
+from context_node.state.api.errors import VersionGone
+from context_node.state.apply.checks import window_basis
+from context_node.state.apply.pins import find_unit
+from context_node.state.shard.commands import (
     BeginRun,
     KeyUse,
     PinMessage,
     RebuildWindow,
 )
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import ERASED_DIGEST
+from context_node.state.shard.context import Context
+from context_node.state.shard.erasures import ERASED_DIGEST
 from support.contexts.random_commands import KEEPING_HISTORY, perform, random_step
 from support.contexts.window_messages import (
     RULES,

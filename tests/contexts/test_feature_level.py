@@ -3,14 +3,14 @@ understands it, and it never falls."""
 
 import pytest
 
-from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.shard.cluster_state import (
+from context_node.state.api.errors import Unprocessable
+from context_node.state.shard.cluster_state import (
     ClusterState,
     MarkNode,
     RaiseLevel,
     RegisterNode,
 )
-from context_node.contexts.shard.commands import (
+from context_node.state.shard.commands import (
     NEWEST,
     SINCE,
     Compare,

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.results import Appended, CommandResult, ErrorResult
-from context_node.contexts.shard.commands import Archived, KeyUse, NoteArchived, Tombstone
-from context_node.contexts.shard.open_messages import OPEN_MS
+from context_node.state.api.results import Appended, CommandResult, ErrorResult
+from context_node.state.shard.commands import Archived, KeyUse, NoteArchived, Tombstone
+from context_node.state.shard.open_messages import OPEN_MS
 from support.contexts.window_messages import RULES, Message, assistant, call, system, user
 from support.contexts.window_rules import check_window
 from support.disks.stored_shard import StoredShard

@@ -8,16 +8,6 @@ from typing import Any
 import pytest
 
 from context_node import tokens
-from context_node.contexts.window.items import (
-    MARKER_TOKENS,
-    MESSAGE_OVERHEAD_TOKENS,
-    PLACEHOLDER_TOKENS,
-    Info,
-    Item,
-    edited,
-    live_item,
-    marker_item,
-)
 from context_node.messages.parts import (
     CALL,
     CALL_AND_RESULT,
@@ -36,6 +26,16 @@ from context_node.messages.parts import (
     shown_part,
 )
 from context_node.messages.shapes import FormatError
+from context_node.state.window.items import (
+    MARKER_TOKENS,
+    MESSAGE_OVERHEAD_TOKENS,
+    PLACEHOLDER_TOKENS,
+    Info,
+    Item,
+    edited,
+    live_item,
+    marker_item,
+)
 from support.contexts.window_messages import Message, prepare_one
 
 CALL_IDS = [

@@ -2,8 +2,8 @@
 
 import pytest
 
-from context_node.contexts.api.results import Appended, Done, Put
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import Appended, Done, Put
+from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
     KeyUse,
@@ -13,8 +13,8 @@ from context_node.contexts.shard.commands import (
     Rules,
     Tombstone,
 )
-from context_node.contexts.shard.context import ContextMeta
-from context_node.contexts.window.items import LIVE, SUMMARY
+from context_node.state.shard.context import ContextMeta
+from context_node.state.window.items import LIVE, SUMMARY
 from support.contexts.window_messages import RULES, Message, assistant, prepare_messages, user
 from support.disks.stored_shard import StoredShard, error
 

@@ -13,7 +13,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from context_node.contexts.api.results import (
+from context_node.messages.parts import PartInfo
+from context_node.state.api.results import (
     Appended,
     CommandResult,
     Done,
@@ -21,17 +22,16 @@ from context_node.contexts.api.results import (
     Put,
     Rewritten,
 )
-from context_node.contexts.compaction.limits import Limits
-from context_node.contexts.shard.branches import seqs_in
-from context_node.contexts.shard.commands import (
+from context_node.state.compaction.limits import Limits
+from context_node.state.shard.branches import seqs_in
+from context_node.state.shard.commands import (
     Defaults,
     KeyUse,
     PatchMetadataCommand,
     Purge,
     Tombstone,
 )
-from context_node.contexts.window.items import LIVE, MARKER, SUMMARY, Item
-from context_node.messages.parts import PartInfo
+from context_node.state.window.items import LIVE, MARKER, SUMMARY, Item
 from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read

@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 
 from context_node import tokens
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.explanations import Explanation
-from context_node.contexts.shard.commands import AppendMessages, PutConfig
-from context_node.contexts.window.notes import (
+from context_node.service.preparation import _recount, prepare_all
+from context_node.state.api.requests import NewMessage
+from context_node.state.compaction.explanations import Explanation
+from context_node.state.shard.commands import AppendMessages, PutConfig
+from context_node.state.window.notes import (
     SENTENCES_MAX,
     TEXT_CHARS_MAX,
     find_sentences,
     note_weight,
 )
-from context_node.service.preparation import _recount, prepare_all
 from formats.replays.chat import Chat, Policy
 from support.contexts.window_messages import RULES
 from support.contexts.window_rules import check_window

@@ -2,8 +2,8 @@
 
 import pytest
 
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.shard.commands import PinMessage
+from context_node.state.api.results import Rewritten
+from context_node.state.shard.commands import PinMessage
 from support.contexts.window_messages import (
     RULES,
     Message,

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from context_node.contexts.api.results import Done, Put
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import Done, Put
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.commands import (
     CopyPolicy,
     Defaults,
     DeletePolicyCommand,
@@ -15,7 +15,7 @@ from context_node.contexts.shard.commands import (
     PutConfig,
     PutPolicyCommand,
 )
-from context_node.contexts.shard.context import ContextMeta
+from context_node.state.shard.context import ContextMeta
 from support.contexts.window_messages import RULES, user
 from support.disks.stored_shard import StoredShard, error
 

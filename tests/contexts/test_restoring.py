@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.results import Appended, Done, ErrorResult
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import Appended, Done, ErrorResult
+from context_node.state.shard.commands import (
     Tombstone,
 )
-from context_node.contexts.shard.context import ContextMeta, read_record
-from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import LoadRows
-from context_node.contexts.window.extents import Edited
+from context_node.state.shard.context import ContextMeta, read_record
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.loads import LoadRows
+from context_node.state.window.extents import Edited
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import (
     RULES,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import Rewritten
+from context_node.state.shard.commands import (
     PatchMetadataCommand,
     RebuildWindow,
     Tombstone,

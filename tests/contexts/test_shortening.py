@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from context_node import tokens
-from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.messages.cuts import all_cuts, cut_part
 from context_node.service.preparation import _recount, prepare_all
+from context_node.state.api.errors import InvalidPolicy
+from context_node.state.api.requests import NewMessage
+from context_node.state.compaction.strategies import parse_strategy
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_rules import check_window

@@ -5,7 +5,7 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from context_node.contexts.shard.splices import find_splices, spliced
+from context_node.state.shard.splices import find_splices, spliced
 
 blocks = st.lists(st.sampled_from([b"a" * 40, b"ab" * 30, bytes(range(70)), b"x"])).map(b"".join)
 

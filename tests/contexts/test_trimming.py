@@ -11,15 +11,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.results import Done, ErrorResult
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import Done, ErrorResult
+from context_node.state.shard.commands import (
     Archived,
     NoteArchived,
     Purge,
     UseArchive,
 )
-from context_node.contexts.shard.context import Context, ContextMeta, archived_upto
-from context_node.contexts.window.items import LIVE
+from context_node.state.shard.context import Context, ContextMeta, archived_upto
+from context_node.state.window.items import LIVE
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, call, result, system, user
 from support.disks.stored_shard import StoredShard

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from context_node.contexts.api.views import WindowMetadata
-from context_node.contexts.render import window_metadata
-from context_node.contexts.shard.commands import Purge
-from context_node.contexts.shard.context import Context, Epoch, RowsGone
+from context_node.state.api.views import WindowMetadata
+from context_node.state.render import window_metadata
+from context_node.state.shard.commands import Purge
+from context_node.state.shard.context import Context, Epoch, RowsGone
 from support.contexts.random_commands import Step, perform, random_step
 from support.contexts.window_messages import RULES, Message, assistant, call, result, system, user
 from support.disks.stored_shard import StoredShard

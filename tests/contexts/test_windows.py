@@ -2,8 +2,8 @@
 
 import pytest
 
-from context_node.contexts.api.results import Appended
-from context_node.contexts.shard.commands import Defaults, Rules
+from context_node.state.api.results import Appended
+from context_node.state.shard.commands import Defaults, Rules
 from support.contexts.window_messages import (
     Message,
     assistant,

@@ -14,9 +14,9 @@ from context_node.backup.catalog import list_entries
 from context_node.backup.destination import Destination, open_destination
 from context_node.backup.format import CorruptFile
 from context_node.base.config.settings import ScrubOptions
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.control.health.conditions import NodeCondition
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.file_state import CHUNK_BYTES
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.files.corrupt_files import node_with_corrupt_file, with_image

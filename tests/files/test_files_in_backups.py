@@ -13,8 +13,8 @@ from context_node.backup.offline.survivors import open_survivors
 from context_node.backup.pages import Origin
 from context_node.backup.resharding import plan_restore, restore_id
 from context_node.cli.backup.creation import FileSource
-from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.api.requests import Fork
+from context_node.state.api.errors import Unprocessable
+from context_node.state.api.requests import Fork
 from support.api.service_calls import append
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore

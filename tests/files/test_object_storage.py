@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from context_node.backup.destination import Destination, open_destination
-from context_node.contexts.api.errors import Unavailable
 from context_node.service.files import files as file_operations
 from context_node.service.files.upkeep import object_name
+from context_node.state.api.errors import Unavailable
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.files.stored_files import attach, content, digest, read_file, readable, stored_bytes

@@ -9,10 +9,10 @@ import pytest
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import Unavailable
 from context_node.http.app import all_routes, build_app
 from context_node.http.auth import Hosts
 from context_node.service.contexts.writes import derived_id
+from context_node.state.api.errors import Unavailable
 from support.api.controlled_service import ControlledService
 from support.api.http_api import Api
 from support.nodes.in_process import http_api

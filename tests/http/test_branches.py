@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.contexts.api.errors import Overloaded
-from context_node.contexts.apply import switches
 from context_node.replication.replica import Replica
 from context_node.replication.shards import NotShardLeader
+from context_node.state.api.errors import Overloaded
+from context_node.state.apply import switches
 from support.api.http_api import Api, Response
 from support.nodes.in_process import http_api
 

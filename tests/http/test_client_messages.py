@@ -7,9 +7,9 @@ import pytest
 
 from context_node import formats
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.parsing import new_message, parse_message, read_message, text_message
+from context_node.state.api.errors import InvalidRequest
 from support.nodes.in_process import http_api
 
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": '{"q":"x"}'}}

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.http import compression
 from context_node.http.schema import parsing
+from context_node.state.api.errors import InvalidRequest
 from support.machine.effort import examples
 
 ANYTHING = msgspec.json.Decoder(Any)

@@ -15,10 +15,6 @@ import pytest
 
 from context_node import tokens
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.shard.commands import encode_command
-from context_node.contexts.shard.open_messages import FOLLOWERS_MAX
-from context_node.contexts.window.items import info_decoder
-from context_node.contexts.window.window import Window
 from context_node.messages.cuts import all_cuts
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
@@ -27,6 +23,10 @@ from context_node.server.options import NodeOptions
 from context_node.service.appends import deltas
 from context_node.service.appends.deltas import Deltas
 from context_node.service.history import hot_rows
+from context_node.state.shard.commands import encode_command
+from context_node.state.shard.open_messages import FOLLOWERS_MAX
+from context_node.state.window.items import info_decoder
+from context_node.state.window.window import Window
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from contextstore.core.following import Lines
 from support.api.http_api import Api, Response, appended

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.requests import Fork
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.transfer import forks
+from context_node.state.api.requests import Fork
 from support.api.http_api import text
 from support.api.service_calls import append, history, list_ids
 from support.disks.stored_text import packed_rows

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.shard import hiding
+from context_node.state.shard import hiding
 from support.nodes.in_process import Served, served
 
 CHAT = "/contexts/c"

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.views import Frame
-from context_node.contexts.shard.open_messages import FOLLOWERS_MAX, OPEN_MS
 from context_node.http.handlers.streams import sse_envelope
 from context_node.http.tickets import EventIds
+from context_node.state.api.views import Frame
+from context_node.state.shard.open_messages import FOLLOWERS_MAX, OPEN_MS
 from support.nodes.in_process import Served, served
 
 CHAT = "/contexts/c"

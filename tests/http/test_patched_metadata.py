@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.apply import patched_metadata
+from context_node.state.apply import patched_metadata
 from support.api.http_api import Api, appended
 from support.nodes.in_process import node_api
 

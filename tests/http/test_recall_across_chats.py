@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from context_node.base.security.api_keys import KeyRing, create_key
-from context_node.contexts.api.errors import Unavailable
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
+from context_node.state.api.errors import Unavailable
 from support.api.http_api import Api
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore

@@ -6,8 +6,8 @@ from pathlib import Path
 import aiohttp
 import msgspec
 
-from context_node.contexts.api.views import ContextView
 from context_node.http.schema import responses
+from context_node.state.api.views import ContextView
 from support.api.http_api import appended, text
 from support.nodes.in_process import node_api
 

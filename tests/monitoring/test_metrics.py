@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry
 
-from context_node.contexts.api.requests import Append, Compact, Fork, PutContext
 from context_node.http.app import all_routes
 from context_node.server.metrics import Metrics, shard_metrics
+from context_node.state.api.requests import Append, Compact, Fork, PutContext
 from support.api.service_calls import append, message
 from support.fault_runs.node_lives import RANDOM_IDS, random_write
 from support.nodes.in_process import BY_HAND, NodeLife, life

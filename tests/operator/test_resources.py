@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from context_node.base.config.settings import SPECS, ClusterOptions, Settings
-from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.server.process import client_url
+from context_node.state.compaction.strategies import parse_strategy
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
 from context_operator.planning.status import build_status

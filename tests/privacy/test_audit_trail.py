@@ -7,10 +7,10 @@ import pytest
 
 from context_node.base.security.api_keys import KeyRing, create_key
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.audit import subject_hash
 from context_node.http.app import all_routes
-from context_node.storage.state import audit
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.audit import subject_hash
+from context_node.storage.databases import audit
 from contextstore import AccessDenied, AsyncStore
 from support.nodes.in_process import Clock, served
 

@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
-from context_node.contexts.shard.audit import AuditFilter
 from context_node.control.health.conditions import NodeCondition
 from context_node.service.contexts import clock_resets
+from context_node.state.shard.audit import AuditFilter
 from support.api.service_calls import append, list_ids
 from support.machine.waiting import until
 from support.nodes.in_process import Clock, Served, served

@@ -16,10 +16,10 @@ from context_node.backup import erasures
 from context_node.backup.errors import BackupFailed
 from context_node.cli.backup import creation, restorer
 from context_node.cli.commands import main
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.audit import NO_ACTOR, Actor, AuditEvent, AuditFilter
 from context_node.service.transfer import backups
-from context_node.storage.state import audit
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.audit import NO_ACTOR, Actor, AuditEvent, AuditFilter
+from context_node.storage.databases import audit
 from contextstore import AsyncStore, ContextStoreError
 from support.api.service_calls import history
 from support.disks.restored_shard import parts, talk

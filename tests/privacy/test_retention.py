@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.api.errors import ContextNotFound
-from context_node.contexts.api.results import ErrorResult
-from context_node.contexts.shard.commands import Purge, Rules
-from context_node.contexts.shard.retention import HOLD_MS, WATCH_MS
 from context_node.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
+from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.results import ErrorResult
+from context_node.state.shard.commands import Purge, Rules
+from context_node.state.shard.retention import HOLD_MS, WATCH_MS
 from support.api.service_calls import append
 from support.nodes.in_process import Served, served
 

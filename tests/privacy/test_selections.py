@@ -10,9 +10,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from context_node.cli.commands import main
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.audit import Actor
 from context_node.service.privacy import selections
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.audit import Actor
 from contextstore import AsyncStore
 from support.nodes.in_process import Served, served
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from context_node.backup.pages import Query, RowsQuery
-from context_node.contexts.api.requests import Fork
 from context_node.service.transfer import backups
+from context_node.state.api.requests import Fork
 from support.api.service_calls import append
 from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.nodes.in_process import life

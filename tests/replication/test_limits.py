@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import ApiError, Overloaded
-from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.replication.maintenance import context_cache
+from context_node.state.api.errors import ApiError, Overloaded
+from context_node.state.api.requests import Append, PutContext, ReadWindow
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import open_second_connection
 from support.api.service_calls import append, history, message, message_texts

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.apply import rewrites
-from context_node.contexts.shard.commands import Compare
-from context_node.contexts.shard.context import LONG_BYTES, LONG_ITEMS
-from context_node.contexts.window import extents
 from context_node.replication import replica
 from context_node.replication.maintenance.context_cache import context_bytes
-from context_node.storage.state import prepared_rows
+from context_node.state.apply import rewrites
+from context_node.state.shard.commands import Compare
+from context_node.state.shard.context import LONG_BYTES, LONG_ITEMS
+from context_node.state.window import extents
+from context_node.storage.databases import prepared_rows
 from support.api.service_calls import append
 from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, served

@@ -7,10 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from context_node.contexts.api.errors import OutcomeUnknown
-from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.commands import Rules, Tombstone
 from context_node.replication.pending import OUTLIVE_ELECTIONS, Proposal, Proposals
+from context_node.state.api.errors import OutcomeUnknown
+from context_node.state.api.results import CommandResult
+from context_node.state.shard.commands import Rules, Tombstone
 
 ELECTION = 10
 OUTLIVE = OUTLIVE_ELECTIONS * ELECTION

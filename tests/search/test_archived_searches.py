@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from context_node._native import hash_words
-from context_node.contexts.api.requests import PutContext
-from context_node.contexts.api.searches import bare_hit
+from context_node.state.api.requests import PutContext
+from context_node.state.api.searches import bare_hit
 from support.api.service_calls import append
 from support.archive.archived_nodes import archived_node
 from support.archive.postgres import PostgresServer, postgres_server

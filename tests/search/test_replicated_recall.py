@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.requests import PolicyChoice, PutContext
-from context_node.contexts.api.searches import Recall
+from context_node.state.api.requests import PolicyChoice, PutContext
+from context_node.state.api.searches import Recall
 from support.api.service_calls import append, everything
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import NodeLife

@@ -8,15 +8,15 @@ from random import Random
 import pytest
 
 from context_node._native import WordMatches
-from context_node.contexts.shard.context import SEQ_BITS, rowid
-from context_node.search.words import stems
-from context_node.storage.state.rows import StateChanges
-from context_node.storage.state.search_index import (
+from context_node.state.search.words import stems
+from context_node.state.shard.context import SEQ_BITS, rowid
+from context_node.storage.databases.rows import StateChanges
+from context_node.storage.databases.search_index import (
     BLOCK_ROWS,
     BLOCK_WORDS_MAX,
     ROWS_PER_STEP,
 )
-from context_node.storage.state.state_store import StateStore
+from context_node.storage.databases.state_store import StateStore
 
 WORDS = [f"w{number}" for number in range(2 * BLOCK_WORDS_MAX)]
 

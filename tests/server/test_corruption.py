@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from context_node.storage.state.state_store import StateStore
+from context_node.storage.databases.state_store import StateStore
 from support.disks.damage import change_text
 from support.disks.stored_text import packed_rows
 from support.fault_runs.corruption_run import damage_nodes

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import OutcomeUnknown, Unavailable, accepted
-from context_node.contexts.shard.commands import AppendMessages, Defaults, Rules
-from context_node.contexts.shard.prepared_messages import prepare_message
 from context_node.server import health
+from context_node.state.api.errors import OutcomeUnknown, Unavailable, accepted
+from context_node.state.shard.commands import AppendMessages, Defaults, Rules
+from context_node.state.shard.prepared_messages import prepare_message
 from context_node.storage.disk import SMALL_RESERVE_BYTES
 from support.api.service_calls import append, list_ids, message
 from support.disks.measured_disks import FilledDisk, watched

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import ApiError, Unavailable
 from context_node.control.health.conditions import NodeCondition
 from context_node.server import health
+from context_node.state.api.errors import ApiError, Unavailable
 from context_node.storage.errors import DiskFull
 from support.api.service_calls import append, history, message_texts
 from support.disks.measured_disks import FilledDisk, watched

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MIB, HttpLimits, Settings
-from context_node.contexts.api.requests import ReadWindow
 from context_node.server import memory, options
 from context_node.server.options import (
     UNLIMITED_BYTES,
@@ -16,6 +15,7 @@ from context_node.server.options import (
     memory_limit,
     vocabulary_bytes_max,
 )
+from context_node.state.api.requests import ReadWindow
 from context_node.tokens.cache import BUILD_PERCENT
 from context_node.tokens.vocabularies import VOCABULARIES
 from support.api.service_calls import append

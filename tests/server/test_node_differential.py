@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.contexts.api.views import ContextView
+from context_node.state.api.views import ContextView
 from support.api.service_calls import everything
 from support.fault_runs.node_lives import random_write
 from support.machine.effort import seeds

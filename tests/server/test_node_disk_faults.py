@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
-from context_node.contexts.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.server.node import PROBE_BYTES
+from context_node.state.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
+from context_node.state.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.storage.errors import DiskFull, StorageFailed
 from support.api.service_calls import append, everything, history, list_ids, message, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk

@@ -8,13 +8,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.contexts.api.errors import (
+from context_node.replication.shards import SYSTEM_SHARD
+from context_node.service.service import Service
+from context_node.state.api.errors import (
     ContextNotFound,
     IdempotencyConflict,
     PolicyNotFound,
     Unavailable,
 )
-from context_node.contexts.api.requests import (
+from context_node.state.api.requests import (
     Append,
     Compact,
     NewMessage,
@@ -24,9 +26,7 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
-from context_node.contexts.shard.commands import PutPolicyCommand
-from context_node.replication.shards import SYSTEM_SHARD
-from context_node.service.service import Service
+from context_node.state.shard.commands import PutPolicyCommand
 from support.api.service_calls import append, everything, history, list_ids, message, message_texts
 from support.nodes.in_process import BY_HAND, EAGER, life, run
 

@@ -11,8 +11,11 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.errors import ApiError, TooLarge
-from context_node.contexts.api.requests import (
+from context_node.service import positions
+from context_node.service.search import searches
+from context_node.service.service import Service
+from context_node.state.api.errors import ApiError, TooLarge
+from context_node.state.api.requests import (
     Append,
     ChooseBranch,
     Compact,
@@ -22,12 +25,9 @@ from context_node.contexts.api.requests import (
     PatchMetadata,
     PutContext,
 )
-from context_node.contexts.api.searches import SearchContexts
-from context_node.contexts.api.views import ContextView
-from context_node.contexts.shard.index_terms import FIELDS_MAX
-from context_node.service import positions
-from context_node.service.search import searches
-from context_node.service.service import Service
+from context_node.state.api.searches import SearchContexts
+from context_node.state.api.views import ContextView
+from context_node.state.shard.index_terms import FIELDS_MAX
 from support.api.service_calls import append, list_ids, message
 from support.nodes.in_process import BY_HAND, life, run
 

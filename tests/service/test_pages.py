@@ -11,11 +11,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.contexts.api.requests import Append, ListContexts, PutContext, ReadWindow
-from context_node.contexts.api.views import Page
 from context_node.service import history
 from context_node.service.lookups import find_context
 from context_node.service.reads import reads
+from context_node.state.api.requests import Append, ListContexts, PutContext, ReadWindow
+from context_node.state.api.views import Page
 from support.api.service_calls import append, list_ids, message
 from support.nodes.in_process import BY_HAND, EAGER, NodeLife, life, run
 

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from context_node import tokens
-from context_node.contexts.api.requests import NewMessage
 from context_node.messages.cuts import all_cuts
 from context_node.service.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
+from context_node.state.api.requests import NewMessage
 from support.machine.effort import examples
 from support.machine.tokenizers import preload
 

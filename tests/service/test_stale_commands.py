@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.contexts.api.errors import Stale, Unavailable
-from context_node.contexts.api.requests import Compact, PutContext, ReadWindow
 from context_node.service.preparation import MessagePreparer
 from context_node.service.routing import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
+from context_node.state.api.errors import Stale, Unavailable
+from context_node.state.api.requests import Compact, PutContext, ReadWindow
 from context_node.tokens import count_parts
 from support.api.service_calls import append, message
 from support.nodes.in_process import life, run

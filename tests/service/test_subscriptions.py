@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.api.errors import CursorAhead, Unavailable
-from context_node.contexts.api.requests import Append, Compact, NewMessage, PutContext
-from context_node.contexts.api.views import Frame
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, NOTICES_MAX, Subscription
+from context_node.state.api.errors import CursorAhead, Unavailable
+from context_node.state.api.requests import Append, Compact, NewMessage, PutContext
+from context_node.state.api.views import Frame
 from support.api.service_calls import append, message
 from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, EAGER, life, run

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.requests import Append, PutContext, ReadWindow
 from context_node.server import process
 from context_node.service import preparation
 from context_node.service.windows import rendering
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
+from context_node.state.api.requests import Append, PutContext, ReadWindow
 from context_node.tokens.cache import VocabularyCache
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until

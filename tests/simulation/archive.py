@@ -15,10 +15,10 @@ import msgspec
 from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.archive.postgres import Postgres
 from context_node.archive.rows import ArchivedContext, ArchivedMessage, message_data
-from context_node.contexts.shard.commands import NoteArchived, StoredMessage
-from context_node.contexts.shard.shard_state import ShardState
-from context_node.contexts.window.extents import held_ranges
-from context_node.storage.state.audit import NumberedEvent
+from context_node.state.shard.commands import NoteArchived, StoredMessage
+from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.extents import held_ranges
+from context_node.storage.databases.audit import NumberedEvent
 from simulation.loop import Process, SimulatedLoop
 from simulation.validator import Validator
 

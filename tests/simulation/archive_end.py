@@ -5,12 +5,12 @@ import asyncio
 import msgspec
 
 from context_node.archive.batches import BatchLimits
-from context_node.contexts.api.errors import ApiError, ContextNotFound
-from context_node.contexts.api.requests import Append
-from context_node.contexts.shard.context import Context, read_meta, read_unsealed
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.history import HIDDEN
+from context_node.state.api.errors import ApiError, ContextNotFound
+from context_node.state.api.requests import Append
+from context_node.state.shard.context import Context, read_meta, read_unsealed
 from simulation.clients import LOGS, RANDOM_IDS, Clients, Lost, NotSent
 from simulation.growing import GROWING
 from simulation.world import Life, World

@@ -13,9 +13,12 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import ApiError, ContextNotFound, OutcomeUnknown
-from context_node.contexts.api.requests import Append as AppendRequest
-from context_node.contexts.api.requests import (
+from context_node.control.placement.shard_ids import shard_for
+from context_node.replication.pending import OUTLIVE_ELECTIONS
+from context_node.service.service import Service
+from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown
+from context_node.state.api.requests import Append as AppendRequest
+from context_node.state.api.requests import (
     Compact,
     Fork,
     PatchMetadata,
@@ -24,9 +27,6 @@ from context_node.contexts.api.requests import (
     PutPolicy,
     ReadWindow,
 )
-from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.pending import OUTLIVE_ELECTIONS
-from context_node.service.service import Service
 from simulation.growing import GrowingMessages
 from simulation.private_chats import PrivateChats
 from simulation.validator import Validator

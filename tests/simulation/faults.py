@@ -11,13 +11,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.shard.commands import NEWEST
 from context_node.replication.maintenance.loop import Maintenance
 from context_node.replication.maintenance.scrub import Scrub
 from context_node.replication.replica import Replica
+from context_node.state.api.errors import ApiError
+from context_node.state.shard.commands import NEWEST
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageError
-from context_node.storage.state.state_store import StateStore
 from simulation.administrator import FACTOR, Administrator
 from simulation.clients import LOGS, RANDOM_IDS
 from simulation.network import NetworkFaults

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from context_node.contexts.api.requests import Append
 from context_node.replication.replica import Replica
+from context_node.state.api.requests import Append
 from simulation.faults import Faults
 from simulation.loop import SimulatedLoop, run_simulated
 from simulation.run import form

@@ -6,8 +6,8 @@ from datetime import datetime
 import pytest
 
 from context_node.cluster.clock import ClusterClock
-from context_node.contexts.api.requests import PutContext
-from context_node.contexts.shard import retention
+from context_node.state.api.requests import PutContext
+from context_node.state.shard import retention
 from simulation.faults import Faults
 from simulation.stories import find_leader, run_story
 from simulation.validator import Validator

@@ -11,11 +11,11 @@ from zlib import crc32
 
 import apsw
 
-from context_node.contexts.shard.commands import NEWEST, NoteArchived
-from context_node.contexts.shard.shard_state import ShardState
 from context_node.raft import ConfState, EntryKind, MessageKind, peek_message, unpack_log_record
 from context_node.replication.replica import Replica
 from context_node.replication.shards import host_node
+from context_node.state.shard.commands import NEWEST, NoteArchived
+from context_node.state.shard.shard_state import ShardState
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.sqlite import wal_file
 from simulation.durable import Change, DiskModel, changed, differences, recovered_model

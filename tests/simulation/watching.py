@@ -9,17 +9,17 @@ from typing import Any
 
 from context_node import _native
 from context_node.cluster.moves import LeaderTransfers
-from context_node.contexts.apply import machine
-from context_node.contexts.shard.commands import NoteArchived
-from context_node.contexts.shard.shard_state import ShardState
 from context_node.raft import Role
 from context_node.replication import replica_store
 from context_node.replication.engine import Engine
 from context_node.replication.pending import Proposal, Proposals
 from context_node.replication.replica import Replica
+from context_node.state.apply import machine
+from context_node.state.shard.commands import NoteArchived
+from context_node.state.shard.shard_state import ShardState
 from context_node.storage.data_directory import DataDirectory
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.log.log_store import LogStore
-from context_node.storage.state.state_store import StateStore
 from simulation.validator import Validator
 
 

@@ -25,10 +25,10 @@ from context_node.base.config.settings import (
     ScrubOptions,
 )
 from context_node.cluster.rpc import RAFT
-from context_node.contexts.shard.commands import NEWEST, NewerRevision
 from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
+from context_node.state.shard.commands import NEWEST, NewerRevision
 from context_node.storage.disk import Outcome, Worker
 from simulation.archive import SimulatedArchive, SimulatedPostgres
 from simulation.loop import OWNER, Process, SimulatedLoop

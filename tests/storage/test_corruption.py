@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.shard.changes import Changes
-from context_node.contexts.shard.context import rowid
 from context_node.raft import HardState
+from context_node.state.shard.changes import Changes
+from context_node.state.shard.context import rowid
+from context_node.storage.databases.state_store import StateOptions, StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.sqlite import PAGE_BYTES, WAL_FRAME_BYTES, abandon
-from context_node.storage.state.state_store import StateOptions, StateStore
 from support.disks.damage import change_text
 from support.disks.log_model import CODEC, IDENTITY, record
 from support.disks.power_cut_vfs import PowerCutDisk

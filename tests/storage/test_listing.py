@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.shard.list_filter import ListFilter, Position
-from context_node.storage.state.listing import prefix_end
-from context_node.storage.state.rows import ContextRow
-from context_node.storage.state.state_store import StateStore
+from context_node.state.api.requests import ListContexts
+from context_node.state.shard.list_filter import ListFilter, Position
+from context_node.storage.databases.listing import prefix_end
+from context_node.storage.databases.rows import ContextRow
+from context_node.storage.databases.state_store import StateStore
 from support.disks.state_changes import changes, context, open_state
 
 CONTEXTS, PAGE = 6_000, 5

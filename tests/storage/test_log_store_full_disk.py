@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.shard.changes import Changes
-from context_node.contexts.shard.context import rowid
 from context_node.raft import HardState
+from context_node.state.shard.changes import Changes
+from context_node.state.shard.context import rowid
+from context_node.storage.databases.rows import Applied, StateChanges
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import DiskFull, StorageFailed
 from context_node.storage.log.log_store import LogStore
-from context_node.storage.state.rows import Applied, StateChanges
-from context_node.storage.state.state_store import StateStore
 from support.disks.log_model import CODEC, IDENTITY, record, recovered_view
 from support.disks.small_disk import mounted
 from support.disks.state_changes import random_body

@@ -8,19 +8,19 @@ from pathlib import Path
 import apsw
 import pytest
 
-from context_node.contexts.api.errors import ApiError, Unavailable
-from context_node.contexts.api.requests import PutContext
 from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import HardState
 from context_node.server.node import Node
-from context_node.storage.errors import StorageError
-from context_node.storage.log.records import RecoveredShard
-from context_node.storage.state.snapshots import (
+from context_node.state.api.errors import ApiError, Unavailable
+from context_node.state.api.requests import PutContext
+from context_node.storage.databases.snapshots import (
     IncomingSnapshot,
     Manifest,
     Snapshot,
     SnapshotRefused,
 )
+from context_node.storage.errors import StorageError
+from context_node.storage.log.records import RecoveredShard
 from support.api.service_calls import append, everything, history, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.stored_text import files_with

@@ -7,6 +7,7 @@ import apsw
 import pytest
 
 from context_node.storage.data_directory import DataDirectory
+from context_node.storage.databases.state_store import StateOptions
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageFailed, storage_error
 from context_node.storage.log.log_file import LogOptions
@@ -16,7 +17,6 @@ from context_node.storage.sqlite import (
     check_sqlite_version,
     open_database,
 )
-from context_node.storage.state.state_store import StateOptions
 
 
 @pytest.mark.parametrize("version", ["3.7.0", "3.40.1", "3.54.1"])

@@ -8,19 +8,19 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from context_node.contexts.api.results import Done
-from context_node.contexts.shard.context import IdRow, KeyRow, rowid
-from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageCorrupt, StorageFailed
-from context_node.storage.state.packing import unpack
-from context_node.storage.state.rows import NOTHING_APPLIED, Applied, StateChanges
-from context_node.storage.state.state_store import (
+from context_node.state.api.results import Done
+from context_node.state.shard.context import IdRow, KeyRow, rowid
+from context_node.storage.databases.packing import unpack
+from context_node.storage.databases.rows import NOTHING_APPLIED, Applied, StateChanges
+from context_node.storage.databases.state_store import (
     SWEEP_BYTES_PER_FLUSH,
     StateOptions,
     StateStore,
     name_hash,
 )
-from context_node.storage.state.tables import SWEPT_ROW_BYTES
+from context_node.storage.databases.tables import SWEPT_ROW_BYTES
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.errors import StorageCorrupt, StorageFailed
 from support.disks.state_changes import (
     RESULT,
     SHARD,

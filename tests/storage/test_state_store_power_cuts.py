@@ -5,9 +5,9 @@ import random
 
 import pytest
 
+from context_node.storage.databases.state_store import StateOptions, StateStore
 from context_node.storage.errors import DiskFull, StorageError, StorageFailed
 from context_node.storage.sqlite import Synchronous
-from context_node.storage.state.state_store import StateOptions, StateStore
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.state_changes import StateModel, read_contents
 from support.machine.effort import seeds

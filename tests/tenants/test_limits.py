@@ -17,7 +17,7 @@ import pytest
 
 import contextstore
 from context_node.admission.storage_limits import StorageLimits
-from context_node.contexts.api.views import Totals
+from context_node.state.api.views import Totals
 from support.api.tenant_cluster import Caller, TenantCluster, tenant_cluster
 from support.machine.waiting import wait_until
 from support.nodes.clusters import TestCluster

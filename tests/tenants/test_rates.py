@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from context_node.admission.rates import BURST_S, KeyRates
-from context_node.contexts.api.errors import RateLimited
+from context_node.state.api.errors import RateLimited
 
 
 def admitted(rates: KeyRates, rate: float, now_s: float, count: int, key: str = "a") -> int:

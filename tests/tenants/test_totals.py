@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from context_node.contexts.api.requests import Append, Compact, Fork, PatchMetadata, PutContext
-from context_node.contexts.api.views import Totals
-from context_node.contexts.shard.context import CONTEXT_BYTES
+from context_node.state.api.requests import Append, Compact, Fork, PatchMetadata, PutContext
+from context_node.state.api.views import Totals
+from context_node.state.shard.context import CONTEXT_BYTES
 from support.api.service_calls import append, message
 from support.fault_runs.node_lives import RANDOM_IDS, random_write
 from support.nodes.in_process import BY_HAND, NodeLife, life

@@ -7,7 +7,7 @@ import pytest
 
 from context_node import tokens
 from context_node.base.config.settings import MIB
-from context_node.contexts.api.errors import Overloaded
+from context_node.state.api.errors import Overloaded
 from context_node.tokens import cache, counting
 from context_node.tokens.cache import IDLE_S, VocabularyCache
 

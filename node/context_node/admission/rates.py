@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from context_node.contexts.api.errors import RateLimited
+from context_node.state.api.errors import RateLimited
 
 BURST_S = 2.0
 """An idle key may send the requests of this time at once, and at least one."""

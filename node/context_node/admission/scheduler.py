@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 from context_node.admission.fair_queue import REQUEST_BYTES, FairQueue, Flow, FlowId, Ticket
 from context_node.admission.rates import KeyRates
 from context_node.base.config.settings import MIB, AdmissionLimits
-from context_node.contexts.api.errors import Overloaded
+from context_node.state.api.errors import Overloaded
 
 POLL_S = 0.05
 """Interval at which requests that wait for memory or threads are checked for their age."""

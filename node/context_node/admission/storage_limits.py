@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from context_node.admission.scheduler import Admitted
-from context_node.contexts.api.errors import StorageLimitExceeded
+from context_node.state.api.errors import StorageLimitExceeded
 
 MEASURED_FOR_S = 1.0
 """Age at which a measurement is repeated."""

@@ -27,9 +27,12 @@ from context_node.archive.rows import (
     context_row,
     message_row,
 )
-from context_node.contexts.api.patched_metadata import row_bytes
-from context_node.contexts.shard.commands import Archived
-from context_node.contexts.shard.context import (
+from context_node.replication.command_needs import id_rows
+from context_node.replication.replica import Replica
+from context_node.service.history import hot_history, hot_rows, patched_rows
+from context_node.state.api.patched_metadata import row_bytes
+from context_node.state.shard.commands import Archived
+from context_node.state.shard.context import (
     BodyRow,
     Context,
     ContextMeta,
@@ -37,10 +40,7 @@ from context_node.contexts.shard.context import (
     archived_upto,
     read_meta,
 )
-from context_node.replication.command_needs import id_rows
-from context_node.replication.replica import Replica
-from context_node.service.history import hot_history, hot_rows, patched_rows
-from context_node.storage.state.rows import ContextRow
+from context_node.storage.databases.rows import ContextRow
 
 TRIMMED_AT_ONCE = 2_000
 """Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from context_node.archive.errors import ArchiveError
 from context_node.archive.postgres import Postgres
 from context_node.backup.row_checks import MALFORMED, read_message
-from context_node.contexts.api.errors import ArchiveUnavailable
-from context_node.contexts.shard.commands import StoredMessage
+from context_node.state.api.errors import ArchiveUnavailable
+from context_node.state.shard.commands import StoredMessage
 
 logger = logging.getLogger("contextstore.archive")
 

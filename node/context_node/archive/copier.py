@@ -18,16 +18,16 @@ from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.archive.postgres import Postgres
 from context_node.archive.rows import ArchivedContext
 from context_node.backup.destination import Destination
-from context_node.contexts.api.errors import ApiError, Unprocessable, accepted
-from context_node.contexts.shard.commands import Archived, NoteArchived, UseArchive
-from context_node.contexts.shard.context import Context, archived_upto
-from context_node.contexts.shard.file_state import split_chunks
 from context_node.control.health.services import ServiceHealth
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content
+from context_node.state.api.errors import ApiError, Unprocessable, accepted
+from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
+from context_node.state.shard.context import Context, archived_upto
+from context_node.state.shard.file_state import split_chunks
+from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
 from context_node.storage.errors import StorageError
-from context_node.storage.state.audit import NEWEST, oldest_first, read_events
 
 logger = logging.getLogger("contextstore.archive")
 

@@ -30,8 +30,8 @@ from context_node.archive.rows import (
     read_messages,
     with_digest,
 )
-from context_node.contexts.shard.commands import StoredMessage
-from context_node.storage.state.audit import NumberedEvent
+from context_node.state.shard.commands import StoredMessage
+from context_node.storage.databases.audit import NumberedEvent
 
 CLOSE_S = 2.0
 

@@ -18,10 +18,10 @@ from context_node.archive.connections import Connector, open_pool, uri_errors
 from context_node.archive.errors import ArchiveError, archive_errors
 from context_node.archive.postgres import PostgresOptions
 from context_node.archive.rows import read_messages, verified
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.shard.audit import AuditEvent
-from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.context import CopiedMessage
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.audit import AuditEvent
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.context import CopiedMessage
 
 CONTEXTS_AT_ONCE: Final = 200
 PAGE_MESSAGES: Final = 1_000

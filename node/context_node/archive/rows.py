@@ -14,11 +14,11 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.context import Context, CopiedMessage, IdRow, exported_record
-from context_node.contexts.shard.erasures import ERASED_DIGEST, Erasure, redacted
-from context_node.contexts.window.preambles import encode_preamble
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.commands import StoredMessage
+from context_node.state.shard.context import Context, CopiedMessage, IdRow, exported_record
+from context_node.state.shard.erasures import ERASED_DIGEST, Erasure, redacted
+from context_node.state.window.preambles import encode_preamble
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from context_node.backup.row_checks import message_id
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.context import (
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import (
     ArchivePosition,
     ContextMeta,
     CopiedMessage,
@@ -23,13 +23,13 @@ from context_node.contexts.shard.context import (
     encode_record,
     read_record,
 )
-from context_node.contexts.shard.file_state import HeldFile, split_chunks
-from context_node.contexts.shard.loads import ContextEnd, RowBatch
-from context_node.contexts.window.extents import Extent, extents_upto
-from context_node.contexts.window.items import FileRef, info_decoder
-from context_node.contexts.window.window import Totals
-from context_node.storage.state.packing import pack
-from context_node.storage.state.state_store import name_hash
+from context_node.state.shard.file_state import HeldFile, split_chunks
+from context_node.state.shard.loads import ContextEnd, RowBatch
+from context_node.state.window.extents import Extent, extents_upto
+from context_node.state.window.items import FileRef, info_decoder
+from context_node.state.window.window import Totals
+from context_node.storage.databases.packing import pack
+from context_node.storage.databases.state_store import name_hash
 
 
 class ContextCopy:

@@ -54,9 +54,9 @@ from context_node.backup.pages import (
     ShardReader,
     Want,
 )
-from context_node.contexts.shard.file_state import HeldFile, split_chunks
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.rows import ContextRow, PolicyRow
+from context_node.state.shard.file_state import HeldFile, split_chunks
+from context_node.storage.databases.rows import ContextRow, PolicyRow
 
 SHARDS_AT_ONCE: Final = 3
 """So the node is read while objects are sent. It paces its reads itself."""

@@ -23,11 +23,11 @@ import msgspec
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged
 from context_node.backup.pages import BackupInput, Origin, ShardReader
-from context_node.contexts.shard.audit import EVENTS_MAX, AuditEvent, subject_hash
-from context_node.contexts.shard.context import ContextMeta
-from context_node.contexts.shard.erasures import erased_seqs
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.audit import RESTORED, NumberedEvent
+from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, subject_hash
+from context_node.state.shard.context import ContextMeta
+from context_node.state.shard.erasures import erased_seqs
+from context_node.storage.databases.audit import RESTORED, NumberedEvent
 
 FOLDER: Final = "erasures"
 FILE_EVENTS: Final = 10_000

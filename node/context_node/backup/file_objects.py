@@ -11,7 +11,7 @@ from typing import Final
 
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupFailed
-from context_node.contexts.shard.file_state import CHUNK_BYTES, chunk_count
+from context_node.state.shard.file_state import CHUNK_BYTES, chunk_count
 
 CHECKSUM_BYTES: Final = 4
 _FRAME_BYTES: Final = CHUNK_BYTES + CHECKSUM_BYTES

@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 from context_node.backup.errors import BackupDamaged, BackupRefused
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.shard.commands import NEWEST
-from context_node.contexts.shard.file_state import HeldFile
-from context_node.contexts.window.ranges import Range
 from context_node.messages.dictionary import DICTIONARY
-from context_node.storage.state.rows import ContextRow, PolicyRow, RewriteRow
-from context_node.storage.state.tables import FORMAT_VERSION
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.commands import NEWEST
+from context_node.state.shard.file_state import HeldFile
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRow
+from context_node.storage.databases.tables import FORMAT_VERSION
 
 FORMAT: Final = 1
 """The version of manifests and objects."""

@@ -35,7 +35,7 @@ from context_node.backup.format import (
     ShardBackup,
     StoredObject,
 )
-from context_node.contexts.shard.context import read_meta
+from context_node.state.shard.context import read_meta
 
 OBJECT_BYTES: Final = 2 << 20
 """An object ends with the context that brings it to this size, before compression. At twice the

@@ -25,20 +25,26 @@ from context_node.backup.format import (
     Restored,
     Versions,
 )
-from context_node.contexts.api.patched_metadata import PatchedRow, row_bytes
-from context_node.contexts.shard.context import (
+from context_node.state.api.patched_metadata import PatchedRow, row_bytes
+from context_node.state.shard.context import (
     SEQ_MASK,
     ContextMeta,
     exported_record,
     read_meta,
     rowid,
 )
-from context_node.contexts.shard.file_state import CHUNK_BYTES
-from context_node.storage.state.audit import OWN, RESTORED, NumberedEvent, oldest_first, read_events
-from context_node.storage.state.files import HELD, decode_held
-from context_node.storage.state.packing import CHECKSUM_BYTES
-from context_node.storage.state.rows import ContextRow, PolicyRow, machine_record
-from context_node.storage.state.tables import CONTEXTS, PATCHED, read_applied
+from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.storage.databases.audit import (
+    OWN,
+    RESTORED,
+    NumberedEvent,
+    oldest_first,
+    read_events,
+)
+from context_node.storage.databases.files import HELD, decode_held
+from context_node.storage.databases.packing import CHECKSUM_BYTES
+from context_node.storage.databases.rows import ContextRow, PolicyRow, machine_record
+from context_node.storage.databases.tables import CONTEXTS, PATCHED, read_applied
 
 PAGE_BYTES: Final = 32 << 10
 """A page ends with the row that brings it to this size."""

@@ -20,17 +20,17 @@ from context_node.backup.erasures import KnownErasures
 from context_node.backup.errors import BackupRefused
 from context_node.backup.format import BackupBatch, Manifest
 from context_node.backup.layers import read_batches, read_policies
-from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.context import read_meta
-from context_node.contexts.shard.loads import (
+from context_node.control.placement.shard_ids import shard_for
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.context import read_meta
+from context_node.state.shard.loads import (
     PART_MESSAGES_BYTES_MAX,
     ContextEnd,
     LoadPart,
     RowBatch,
 )
-from context_node.contexts.shard.policies import policy_decoder
-from context_node.control.placement.shard_ids import shard_for
-from context_node.storage.state.packing import unpacked_bytes
+from context_node.state.shard.policies import policy_decoder
+from context_node.storage.databases.packing import unpacked_bytes
 
 SPLIT_VERSION: Final = 2
 """Raise it when a change gives other parts for the same backup."""

@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.requests import TOKEN_BUDGET_MAX
-from context_node.contexts.api.usage import MODELS_MAX
-from context_node.contexts.compaction.compactors import Run
-from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.context import (
+from context_node.state.api.errors import Unprocessable
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.api.requests import TOKEN_BUDGET_MAX
+from context_node.state.api.usage import MODELS_MAX
+from context_node.state.compaction.compactors import Run
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.context import (
     ACTIVE,
     SEQ_MASK,
     TOMBSTONED,
@@ -26,9 +26,9 @@ from context_node.contexts.shard.context import (
     WindowRecord,
     read_record,
 )
-from context_node.contexts.shard.open_messages import FOLLOWERS_MAX
-from context_node.contexts.shard.past_windows import read_rewrite
-from context_node.contexts.window.extents import (
+from context_node.state.shard.open_messages import FOLLOWERS_MAX
+from context_node.state.shard.past_windows import read_rewrite
+from context_node.state.window.extents import (
     BodyWithInfo,
     Edited,
     Extent,
@@ -40,8 +40,8 @@ from context_node.contexts.window.extents import (
     WithBody,
     restore_items,
 )
-from context_node.contexts.window.items import Item, info_decoder
-from context_node.contexts.window.preambles import (
+from context_node.state.window.items import Item, info_decoder
+from context_node.state.window.preambles import (
     NO_PREAMBLE,
     Preamble,
     decode_preamble,

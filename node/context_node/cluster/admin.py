@@ -16,14 +16,6 @@ from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import AdminCommand, NodeStatus
 from context_node.cluster.status.overview import Absence, cluster_view
-from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable
-from context_node.contexts.shard.cluster_state import (
-    AdvanceEpoch,
-    MarkNode,
-    NodeRecord,
-    RaiseLevel,
-    SetReplication,
-)
 from context_node.control.health.cluster_view import (
     ClusterView,
     NodePolicies,
@@ -32,7 +24,15 @@ from context_node.control.health.cluster_view import (
     ShardComparison,
 )
 from context_node.replication.shards import SYSTEM_SHARD
-from context_node.storage.state.rows import StateDigest
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable
+from context_node.state.shard.cluster_state import (
+    AdvanceEpoch,
+    MarkNode,
+    NodeRecord,
+    RaiseLevel,
+    SetReplication,
+)
+from context_node.storage.databases.rows import StateDigest
 
 LOOK_TIMEOUT_S = 2.0
 """Maximum time that a node has to report its status."""

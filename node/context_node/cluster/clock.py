@@ -10,7 +10,7 @@ ahead.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from context_node.contexts.shard.clock_resets import SKEW_MS
+from context_node.state.shard.clock_resets import SKEW_MS
 
 HEARD_S = 60.0
 """Time for which the clock in a report counts."""

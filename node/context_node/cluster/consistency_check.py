@@ -12,15 +12,15 @@ from typing import Any
 
 from context_node.cluster import rpc
 from context_node.cluster.endpoint import Endpoint
-from context_node.contexts.api.errors import accepted
-from context_node.contexts.shard.commands import Compare
 from context_node.control.health.cluster_view import ShardComparison
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
+from context_node.state.api.errors import accepted
+from context_node.state.shard.commands import Compare
+from context_node.storage.databases.rows import StateDigest
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.state.rows import StateDigest
 
 logger = logging.getLogger("contextstore.cluster")
 

@@ -15,11 +15,11 @@ from context_node.cluster.connections import MemberConnections
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.contexts.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 from context_node.replication.pending import NO_LEADER, outcome_unknown
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import NotShardLeader
+from context_node.state.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 from context_node.transport.frames import (
     WRITE_LOW_BYTES,
     PeerBusy,

@@ -14,9 +14,9 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_node.contexts.shard.cluster_state import ClusterState, NodeRecord
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.shard.cluster_state import ClusterState, NodeRecord
 from context_node.transport.handshake import PeerIdentity
 
 logger = logging.getLogger("contextstore.cluster")

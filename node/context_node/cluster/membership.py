@@ -21,16 +21,16 @@ from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members, address
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import Welcome
-from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable, accepted
-from context_node.contexts.api.results import NodeNumber
-from context_node.contexts.shard.cluster_state import (
+from context_node.replication.replica_store import FIRST_NODE, ReplicaStore
+from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable, accepted
+from context_node.state.api.results import NodeNumber
+from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     NodeRecord,
     RaiseLevel,
     RegisterNode,
 )
-from context_node.replication.replica_store import FIRST_NODE, ReplicaStore
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes

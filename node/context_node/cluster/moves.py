@@ -23,12 +23,12 @@ from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
-from context_node.contexts.api.errors import Unavailable, Unprocessable
 from context_node.control.health.conditions import NodeCondition
 from context_node.raft import ChangeKind, ConfChangeRefused, NotLeader, ProposalDropped
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import NotShardLeader, host_node, replica_id_on
+from context_node.state.api.errors import Unavailable, Unprocessable
 
 CHANGE_TIMEOUT_S = 20.0
 CONNECT_WAIT_S = 3.0

@@ -17,14 +17,17 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
 
 import msgspec
 
-from context_node.contexts.api.errors import (
+from context_node.control.health.cluster_view import ArchiveView, NodePolicies
+from context_node.control.health.services import ServiceView
+from context_node.replication.shards import NotShardLeader
+from context_node.state.api.errors import (
     BY_RESULT_CODE,
     ApiError,
     OutcomeUnknown,
     Unavailable,
     to_result,
 )
-from context_node.contexts.shard.cluster_state import (
+from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
     MarkNode,
@@ -33,10 +36,7 @@ from context_node.contexts.shard.cluster_state import (
     RegisterNode,
     SetReplication,
 )
-from context_node.control.health.cluster_view import ArchiveView, NodePolicies
-from context_node.control.health.services import ServiceView
-from context_node.replication.shards import NotShardLeader
-from context_node.storage.state.rows import StateDigest
+from context_node.storage.databases.rows import StateDigest
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):

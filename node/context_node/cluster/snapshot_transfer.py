@@ -13,13 +13,13 @@ from typing import Any
 
 from context_node.cluster import rpc
 from context_node.cluster.endpoint import Endpoint
-from context_node.contexts.api.errors import ApiError, Unavailable, Unprocessable
 from context_node.raft import Ready
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import host_node
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable
+from context_node.storage.databases.snapshots import Manifest, Snapshot, SnapshotRefused
 from context_node.storage.errors import StorageError
-from context_node.storage.state.snapshots import Manifest, Snapshot, SnapshotRefused
 
 logger = logging.getLogger("contextstore.cluster")
 

@@ -30,13 +30,13 @@ from context_node.compactors.calls import (
     decode_object,
 )
 from context_node.compactors.scheduler import CompactorRun
-from context_node.contexts.api.errors import Overloaded
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.compaction.compactors import Summarize, Webhook
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
 from context_node.messages.parts import check_part, encode_json
 from context_node.messages.shapes import is_plain_json
 from context_node.messages.texts import plain_text
+from context_node.state.api.errors import Overloaded
+from context_node.state.api.requests import NewMessage
+from context_node.state.compaction.compactors import Summarize, Webhook
+from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
 
 # --- a summary by a model ------------------------------------------------------------------------
 

@@ -28,7 +28,8 @@ from context_node.compactors.replacements import (
     webhook_replacement,
 )
 from context_node.compactors.scheduler import CompactorRun, Key, Scheduler
-from context_node.contexts.api.errors import (
+from context_node.control.health.services import HEALTHY, ServiceHealth
+from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
     ContextTombstoned,
@@ -37,10 +38,9 @@ from context_node.contexts.api.errors import (
     Unavailable,
     VersionConflict,
 )
-from context_node.contexts.api.requests import Compact, NewMessage
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
-from context_node.control.health.services import HEALTHY, ServiceHealth
+from context_node.state.api.requests import Compact, NewMessage
+from context_node.state.api.results import Rewritten
+from context_node.state.compaction.compactors import Compactor, Summarize, Webhook
 
 logger = logging.getLogger("contextstore.compactors")
 

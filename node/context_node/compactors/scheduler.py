@@ -23,36 +23,36 @@ from typing import TypeVar, cast
 import msgspec
 
 from context_node.admission.scheduler import in_thread_if, next_slice
-from context_node.contexts.api.errors import ApiError, accepted
-from context_node.contexts.api.results import Begun
-from context_node.contexts.compaction.compactors import Compactor, next_run_ms
-from context_node.contexts.compaction.plan import Plan, is_above_trigger, resolve_ratios
-from context_node.contexts.compaction.selection import (
+from context_node.messages.parts import RESULT
+from context_node.replication.replica import Replica
+from context_node.replication.replica_store import ReplicaStore
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.api.errors import ApiError, accepted
+from context_node.state.api.results import Begun
+from context_node.state.compaction.compactors import Compactor, next_run_ms
+from context_node.state.compaction.plan import Plan, is_above_trigger, resolve_ratios
+from context_node.state.compaction.selection import (
     Choice,
     choose_range,
     first_gap,
     items_in,
     result_tokens_max,
 )
-from context_node.contexts.compaction.shortening import shorten
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import BeginRun, FailRun, Rules, StoredMessage
-from context_node.contexts.shard.context import (
+from context_node.state.compaction.shortening import shorten
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import BeginRun, FailRun, Rules, StoredMessage
+from context_node.state.shard.context import (
     ACTIVE,
     Context,
     ContextMeta,
     messages_budget,
     read_meta,
 )
-from context_node.contexts.shard.policies import strategy_for
-from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.window.items import Item, info_decoder, live_item
-from context_node.contexts.window.ranges import Range, without
-from context_node.contexts.window.window import Window
-from context_node.messages.parts import RESULT
-from context_node.replication.replica import Replica
-from context_node.replication.replica_store import ReplicaStore
-from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.shard.policies import strategy_for
+from context_node.state.shard.shard_state import Event
+from context_node.state.window.items import Item, info_decoder, live_item
+from context_node.state.window.ranges import Range, without
+from context_node.state.window.window import Window
 from context_node.storage.errors import StorageError
 
 # --- contexts that wait --------------------------------------------------------------------------

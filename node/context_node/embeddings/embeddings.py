@@ -10,14 +10,14 @@ from numpy.typing import NDArray
 
 from context_node.base.config.settings import EmbeddingOptions
 from context_node.compactors.calls import RunError
-from context_node.contexts.api.searches import Coverage
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.context import ContextMeta
-from context_node.contexts.window.ranges import Range
 from context_node.embeddings.indexer import Histories, Indexer, is_of
 from context_node.embeddings.model import Floats, Model, closeness, cosines, model_input
 from context_node.embeddings.store import VectorStore
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.api.searches import Coverage
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import ContextMeta
+from context_node.state.window.ranges import Range
 
 RELATED_MAX: Final = 100
 """Number of messages that their vectors may add to a search."""

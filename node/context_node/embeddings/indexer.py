@@ -23,10 +23,6 @@ from context_node.base.backoff import Backoff
 from context_node.base.config.settings import EmbeddingOptions
 from context_node.base.security.files import WatchedSecret
 from context_node.compactors.calls import RunError
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.shard.context import BodyRow, Context, ContextMeta, read_meta
-from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.window.ranges import Range
 from context_node.control.health.services import ServiceHealth
 from context_node.control.placement.shard_ids import shard_for
 from context_node.embeddings.model import Model, is_same_model, model_input
@@ -34,6 +30,10 @@ from context_node.embeddings.store import EmbeddingCounters, Progress, Row, Vect
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.api.errors import ApiError
+from context_node.state.shard.context import BodyRow, Context, ContextMeta, read_meta
+from context_node.state.shard.shard_state import Event
+from context_node.state.window.ranges import Range
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, cast
 
 import apsw
 
-from context_node.contexts.window.ranges import Range
+from context_node.state.window.ranges import Range
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import connect
 

@@ -22,9 +22,6 @@ from context_node.admission.scheduler import grow_body, hold_body, in_thread, ta
 from context_node.admission.storage_limits import Reserve
 from context_node.base.config.settings import MIB
 from context_node.base.security.key_format import Identity, Scope
-from context_node.contexts.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
-from context_node.contexts.api.fields import SEQ_MAX
-from context_node.contexts.shard.audit import Actor, AuditEvent, Cause, subject_hash
 from context_node.http import auth
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT, Environment
@@ -35,6 +32,9 @@ from context_node.http.schema.bodies import PatchBody
 from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
+from context_node.state.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
+from context_node.state.api.fields import SEQ_MAX
+from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)

@@ -16,11 +16,11 @@ from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Identity
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.status.reporter import LocalStatus
-from context_node.contexts.api.errors import Overloaded, RateLimited, Unavailable
 from context_node.http.auth import ANYONE, Access
 from context_node.http.routing import Route
 from context_node.http.tickets import Ticket, Tickets
 from context_node.service.service import Service
+from context_node.state.api.errors import Overloaded, RateLimited, Unavailable
 
 RETRY_S = 1
 KEY_REVOKED = "key revoked"

@@ -24,15 +24,6 @@ from context_node.admission.fair_queue import FlowId, Lane
 from context_node.admission.scheduler import Admitted
 from context_node.base.config.settings import KIB, HttpLimits
 from context_node.base.security.key_format import Identity
-from context_node.contexts.api.errors import (
-    ApiError,
-    OutcomeUnknown,
-    Overloaded,
-    RateLimited,
-    StorageLimitExceeded,
-    Unavailable,
-    drop_tracebacks,
-)
 from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
 from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, TICKET
@@ -49,6 +40,15 @@ from context_node.http.schema.parsing import parse_query
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.server import ClientConnection
 from context_node.http.tickets import Ticket, ticket_in
+from context_node.state.api.errors import (
+    ApiError,
+    OutcomeUnknown,
+    Overloaded,
+    RateLimited,
+    StorageLimitExceeded,
+    Unavailable,
+    drop_tracebacks,
+)
 
 logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")

@@ -17,11 +17,11 @@ from typing import Any, get_args
 
 import msgspec
 
-from context_node.contexts.api import searches, views
-from context_node.contexts.api.fields import SEQ_MAX
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import bodies, queries, responses
 from context_node.http.schema.parsing import METADATA_PREFIX
+from context_node.state.api import searches, views
+from context_node.state.api.fields import SEQ_MAX
 
 EXAMPLES = Path(__file__).with_name("schema") / "examples.json"
 REF = "#/components/schemas/{name}"

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from context_node.contexts.api import errors
-from context_node.contexts.api.errors import ApiError
+from context_node.state.api import errors
+from context_node.state.api.errors import ApiError
 
 
 class Unauthenticated(ApiError):

@@ -11,9 +11,9 @@ from aiohttp.typedefs import Handler, Middleware
 from opentelemetry import propagate
 from opentelemetry.trace import SpanKind, StatusCode, Tracer
 
-from context_node.contexts.api.errors import InvalidRequest
 from context_node.http.calls import REQUEST_ID, read_context_id
 from context_node.http.environment import ENVIRONMENT
+from context_node.state.api.errors import InvalidRequest
 
 
 def trace_requests(tracer: Tracer) -> Middleware:

@@ -6,7 +6,7 @@ from typing import get_args
 
 from prometheus_client.core import CounterMetricFamily, Metric
 
-from context_node.contexts.shard.audit import ERASE_MESSAGE, PURGE, AuditEvent, Cause
+from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, AuditEvent, Cause
 
 logger = logging.getLogger("contextstore.audit")
 

@@ -4,18 +4,18 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.results import CommandResult
-from context_node.contexts.apply.references import (
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.api.results import CommandResult
+from context_node.state.apply.references import (
     Returning,
     has_references,
     referred,
     with_messages,
 )
-from context_node.contexts.shard.audit import NoteCall, RestoreEvents
-from context_node.contexts.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
-from context_node.contexts.shard.cluster_state import ClusterCommand
-from context_node.contexts.shard.commands import (
+from context_node.state.shard.audit import NoteCall, RestoreEvents
+from context_node.state.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
+from context_node.state.shard.cluster_state import ClusterCommand
+from context_node.state.shard.commands import (
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
@@ -45,7 +45,7 @@ from context_node.contexts.shard.commands import (
     WithdrawQuotes,
     returning,
 )
-from context_node.contexts.shard.context import (
+from context_node.state.shard.context import (
     BodyInfoRow,
     Context,
     IdRow,
@@ -53,14 +53,14 @@ from context_node.contexts.shard.context import (
     read_context,
     rowid,
 )
-from context_node.contexts.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
-from context_node.contexts.shard.loads import LoadCommand, LoadRows
-from context_node.contexts.shard.message_ids import find_revision, known_rows
-from context_node.contexts.shard.retention import ForgetKeys, WatchRetention
-from context_node.contexts.shard.shard_state import ShardState
-from context_node.contexts.window.ranges import Range
-from context_node.storage.state.rows import decode_result
-from context_node.storage.state.state_store import StateStore
+from context_node.state.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
+from context_node.state.shard.loads import LoadCommand, LoadRows
+from context_node.state.shard.message_ids import find_revision, known_rows
+from context_node.state.shard.retention import ForgetKeys, WatchRetention
+from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.rows import decode_result
+from context_node.storage.databases.state_store import StateStore
 
 MakesRoom = (
     Tombstone

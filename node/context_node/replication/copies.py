@@ -8,14 +8,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.shard.commands import Command
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.shard_state import CommandOutcome
-from context_node.contexts.window.items import Item
 from context_node.replication.command_needs import found_for, load_context, without_references
-from context_node.storage.state.rows import read_machine
-from context_node.storage.state.state_store import StateStore
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.commands import Command
+from context_node.state.shard.context import Context
+from context_node.state.shard.shard_state import CommandOutcome
+from context_node.state.window.items import Item
+from context_node.storage.databases.rows import read_machine
+from context_node.storage.databases.state_store import StateStore
 
 Result = TypeVar("Result")
 

@@ -11,9 +11,9 @@ import math
 from collections.abc import Container
 from typing import Final
 
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.commands import Command
-from context_node.contexts.shard.file_state import CHUNK_BYTES, StoreChunk
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.commands import Command
+from context_node.state.shard.file_state import CHUNK_BYTES, StoreChunk
 from context_node.storage.disk import DiskSpace
 
 COPIES: Final = 4

@@ -18,12 +18,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from context_node.contexts.api.errors import Unavailable
 from context_node.raft import BadMessage, MessageKind, OutgoingMessage, Ready, Role, peek_message
 from context_node.replication.leadership_log import Leaderships
 from context_node.replication.quiescence import QuiesceNotice, agrees, led_by, quiesce_notice
 from context_node.replication.replica import Replica
 from context_node.replication.shards import host_node
+from context_node.state.api.errors import Unavailable
 from context_node.storage.disk import DiskWatch, Worker, settle
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore

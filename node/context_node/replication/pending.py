@@ -22,10 +22,10 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from context_node.contexts.api.errors import OutcomeUnknown, Unavailable
-from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.commands import Command
 from context_node.raft import Group, OutgoingMessage, ReadState
+from context_node.state.api.errors import OutcomeUnknown, Unavailable
+from context_node.state.api.results import CommandResult
+from context_node.state.shard.commands import Command
 
 OUTLIVE_ELECTIONS = 3
 """Election timeouts that a write waits for its entry after its leader stepped down. By then there

@@ -19,40 +19,6 @@ from typing import Any
 import msgspec
 
 from context_node.admission.scheduler import next_slice, room_bytes, thread_job
-from context_node.contexts.api.errors import Overloaded, StorageLimitExceeded, Unavailable
-from context_node.contexts.api.results import CommandResult
-from context_node.contexts.api.views import Totals
-from context_node.contexts.apply.long_windows import (
-    WindowCommand,
-    has_large_preamble,
-    has_long_history,
-    has_long_window,
-)
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.apply.references import Returning, by_reference
-from context_node.contexts.shard.commands import (
-    NEWEST,
-    AppendMessages,
-    Command,
-    Compare,
-    NewerRevision,
-    PatchMetadataCommand,
-    PutConfig,
-    command_revision,
-    decode_command,
-    encode_command,
-    is_append,
-    returning,
-)
-from context_node.contexts.shard.context import (
-    BodyInfoRow,
-    Context,
-    Rows,
-    RowsGone,
-    WindowLoad,
-)
-from context_node.contexts.shard.shard_state import CommandOutcome, Event
-from context_node.contexts.window.ranges import Range
 from context_node.raft import (
     CommittedEntry,
     ConfState,
@@ -90,11 +56,45 @@ from context_node.replication.pending import (
     SnapshotAnnouncements,
 )
 from context_node.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.state.api.errors import Overloaded, StorageLimitExceeded, Unavailable
+from context_node.state.api.results import CommandResult
+from context_node.state.api.views import Totals
+from context_node.state.apply.long_windows import (
+    WindowCommand,
+    has_large_preamble,
+    has_long_history,
+    has_long_window,
+)
+from context_node.state.apply.machine import Machine
+from context_node.state.apply.references import Returning, by_reference
+from context_node.state.shard.commands import (
+    NEWEST,
+    AppendMessages,
+    Command,
+    Compare,
+    NewerRevision,
+    PatchMetadataCommand,
+    PutConfig,
+    command_revision,
+    decode_command,
+    encode_command,
+    is_append,
+    returning,
+)
+from context_node.state.shard.context import (
+    BodyInfoRow,
+    Context,
+    Rows,
+    RowsGone,
+    WindowLoad,
+)
+from context_node.state.shard.shard_state import CommandOutcome, Event
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.prepared_rows import Step
+from context_node.storage.databases.rows import Applied, ContextRow, state_changes
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageCorrupt, StorageError
-from context_node.storage.state.prepared_rows import Step
-from context_node.storage.state.rows import Applied, ContextRow, state_changes
-from context_node.storage.state.state_store import StateStore
 
 logger = logging.getLogger("contextstore.node")
 

@@ -12,29 +12,29 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.shard_state import Event
 from context_node.raft import ConfState, Group, HardState
 from context_node.replication.engine import Engine
 from context_node.replication.pending import ApplyPace
 from context_node.replication.replica import Replica, ReplicaOptions
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, replica_id_on
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.shard_state import Event
 from context_node.storage.data_directory import FIRST_INDEX, DataDirectory
-from context_node.storage.disk import DiskSpace, Worker
-from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError, StorageFailed
-from context_node.storage.log.log_store import LogStore
-from context_node.storage.log.records import LogIdentity, RecoveredShard
-from context_node.storage.state import snapshots
-from context_node.storage.state.rows import read_machine
-from context_node.storage.state.snapshots import (
+from context_node.storage.databases import snapshots
+from context_node.storage.databases.rows import read_machine
+from context_node.storage.databases.snapshots import (
     IncomingSnapshot,
     Manifest,
     Snapshot,
     SnapshotRefused,
     remove_database,
 )
-from context_node.storage.state.state_store import StateStore
+from context_node.storage.databases.state_store import StateStore
+from context_node.storage.disk import DiskSpace, Worker
+from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError, StorageFailed
+from context_node.storage.log.log_store import LogStore
+from context_node.storage.log.records import LogIdentity, RecoveredShard
 
 FIRST_NODE = 1
 """The number of the first node of a cluster, and of a node without a cluster."""

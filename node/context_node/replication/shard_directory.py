@@ -1,10 +1,10 @@
 """Finds the replica of a shard or of a context on this node."""
 
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.cluster_state import BackupRecord
 from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.cluster_state import BackupRecord
 
 
 class ShardDirectory:

@@ -5,7 +5,7 @@ The mapping of contexts to shards (`shard_for`) never changes in a cluster.
 
 from typing import Any
 
-from context_node.contexts.api.errors import Unavailable
+from context_node.state.api.errors import Unavailable
 
 SYSTEM_SHARD = 65_535
 """The group for cluster-wide state. Context shards count from 0."""

@@ -21,9 +21,6 @@ from context_node.cluster.membership import StoreRemoved
 from context_node.cluster.reports import share_rates
 from context_node.cluster.status.reporter import LocalStatus
 from context_node.compactors.scheduler import Scheduler
-from context_node.contexts.api.errors import ApiError, Overloaded
-from context_node.contexts.shard.commands import NEWEST
-from context_node.contexts.shard.shard_state import Event
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.conditions import NodeCondition
 from context_node.control.health.services import OutsideService, ServiceHealth
@@ -49,12 +46,15 @@ from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_reads import WindowCache
+from context_node.state.api.errors import ApiError, Overloaded
+from context_node.state.shard.commands import NEWEST
+from context_node.state.shard.shard_state import Event
 from context_node.storage.data_directory import DataDirectory
+from context_node.storage.databases.state_store import StateOptions
 from context_node.storage.disk import Worker
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
-from context_node.storage.state.state_store import StateOptions
 from context_node.transport.mesh import Transport
 
 if TYPE_CHECKING:

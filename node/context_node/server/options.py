@@ -22,10 +22,10 @@ from context_node.backup.errors import BackupError
 from context_node.base.config.settings import MIB, ClusterOptions, Settings
 from context_node.base.security.tls import Credentials
 from context_node.cluster.members import address
-from context_node.contexts.shard.commands import NEWEST, Defaults, Rules
 from context_node.server.exits import CannotStart
 from context_node.service.files.bucket import open_bucket
 from context_node.service.preparation import defaults_for
+from context_node.state.shard.commands import NEWEST, Defaults, Rules
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
 

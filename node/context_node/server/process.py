@@ -43,8 +43,6 @@ from context_node.base.telemetry.tracing import TracingError, create_tracer
 from context_node.cluster.members import address
 from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.compactors.runner import Compactors
-from context_node.contexts.api.errors import Overloaded, Unavailable
-from context_node.contexts.api.requests import ListContexts
 from context_node.control.admin import balancer
 from context_node.control.health.services import OutsideService
 from context_node.formats.acceptance import find_rules
@@ -60,6 +58,8 @@ from context_node.server.options import (
     node_options,
     vocabulary_bytes_max,
 )
+from context_node.state.api.errors import Overloaded, Unavailable
+from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.tokens.counting import CACHE, load

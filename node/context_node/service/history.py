@@ -14,18 +14,18 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import next_slice
-from context_node.contexts.api.errors import ArchiveUnavailable, Unavailable
-from context_node.contexts.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.context import SEQ_MASK, BodyRow, Context
-from context_node.contexts.shard.erasures import all_redacted
-from context_node.contexts.shard.hiding import spans
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.ranges import Range
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.lookups import same_context
+from context_node.state.api.errors import ArchiveUnavailable, Unavailable
+from context_node.state.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import StoredMessage
+from context_node.state.shard.context import SEQ_MASK, BodyRow, Context
+from context_node.state.shard.erasures import all_redacted
+from context_node.state.shard.hiding import spans
+from context_node.state.shard.shard_state import not_found
+from context_node.state.window.ranges import Range
 
 ROWS_PER_READ = 100
 """Maximum number of messages in one read from the archive, which ends early if they are large."""

@@ -9,20 +9,25 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, next_slice, reserve_memory, take_turn
-from context_node.contexts.api.errors import MessageNotFound, Unavailable
-from context_node.contexts.api.requests import MessageName
-from context_node.contexts.api.views import (
+from context_node.formats.acceptance import model_named
+from context_node.replication.command_needs import id_rows
+from context_node.replication.maintenance.context_cache import ITEM_BYTES
+from context_node.replication.replica import Replica
+from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.api.errors import MessageNotFound, Unavailable
+from context_node.state.api.requests import MessageName
+from context_node.state.api.views import (
     CompactionView,
     ContextView,
     PolicyView,
     UsageSum,
     shown_setting,
 )
-from context_node.contexts.apply.checks import check_seq
-from context_node.contexts.compaction.compactors import HOUR_MS, Run
-from context_node.contexts.compaction.plan import Plan, resolve_ratios
-from context_node.contexts.shard.commands import PolicySpec
-from context_node.contexts.shard.context import (
+from context_node.state.apply.checks import check_seq
+from context_node.state.compaction.compactors import HOUR_MS, Run
+from context_node.state.compaction.plan import Plan, resolve_ratios
+from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.context import (
     STATUSES,
     Config,
     Context,
@@ -30,15 +35,10 @@ from context_node.contexts.shard.context import (
     archived_upto,
     extra_tokens,
 )
-from context_node.contexts.shard.policies import Policy, strategy_for
-from context_node.contexts.shard.shard_state import ShardState, not_found
-from context_node.contexts.window.items import timestamp
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
-from context_node.formats.acceptance import model_named
-from context_node.replication.command_needs import id_rows
-from context_node.replication.maintenance.context_cache import ITEM_BYTES
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
+from context_node.state.shard.policies import Policy, strategy_for
+from context_node.state.shard.shard_state import ShardState, not_found
+from context_node.state.window.items import timestamp
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
 """Maximum time that a read waits for a version."""

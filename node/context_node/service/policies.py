@@ -19,7 +19,12 @@ from context_node import tokens
 from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
 from context_node.compactors.calls import HttpCalls, RunError
 from context_node.compactors.replacements import decode_secret
-from context_node.contexts.api.errors import (
+from context_node.messages.parts import encode_json
+from context_node.replication.replica import Replica
+from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
+from context_node.service.preparation import count_preamble, counted_copy
+from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.state.api.errors import (
     ApiError,
     InvalidPolicy,
     InvalidRequest,
@@ -29,24 +34,19 @@ from context_node.contexts.api.errors import (
     Unprocessable,
     accepted,
 )
-from context_node.contexts.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
-from context_node.contexts.api.views import NamedPolicyView, shown_setting
-from context_node.contexts.compaction.compactors import Compactor, Summarize, Webhook
-from context_node.contexts.compaction.strategies import parse_strategy
-from context_node.contexts.shard.commands import (
+from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
+from context_node.state.api.views import NamedPolicyView, shown_setting
+from context_node.state.compaction.compactors import Compactor, Summarize, Webhook
+from context_node.state.compaction.strategies import parse_strategy
+from context_node.state.shard.commands import (
     Defaults,
     DeletePolicyCommand,
     PolicyRecord,
     PolicySpec,
     PutPolicyCommand,
 )
-from context_node.contexts.window.items import timestamp
-from context_node.contexts.window.preambles import Preamble, check_room
-from context_node.messages.parts import encode_json
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
-from context_node.service.preparation import count_preamble, counted_copy
-from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.state.window.items import timestamp
+from context_node.state.window.preambles import Preamble, check_room
 
 COPY_INTERVAL_S = 0.5
 """Interval between checks for policies that a shard does not have yet."""

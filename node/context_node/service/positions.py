@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from heapq import merge, nsmallest
 from itertools import groupby, repeat
 
-from context_node.contexts.shard.context import ContextMeta, read_meta
-from context_node.contexts.shard.list_filter import ListFilter, Position, Search, position
 from context_node.replication.replica import Replica
 from context_node.service.lookups import pause
+from context_node.state.shard.context import ContextMeta, read_meta
+from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
 READS_PER_SLICE = 32
 """Number of records that are compared with a filter before other work has its turn."""

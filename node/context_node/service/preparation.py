@@ -21,33 +21,6 @@ from msgspec.structs import replace
 
 from context_node import formats, tokens
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
-from context_node.contexts.api.errors import ContextNotFound, InvalidRequest, accepted
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.api.usage import UNKNOWN_MODEL
-from context_node.contexts.compaction.plan import Strategy
-from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY
-from context_node.contexts.shard.commands import (
-    CopyPolicy,
-    CountCuts,
-    Defaults,
-    PolicyRecord,
-    Recount,
-    Rules,
-)
-from context_node.contexts.shard.context import Config
-from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.window.identifiers import count_identifiers
-from context_node.contexts.window.items import (
-    LIVE,
-    MESSAGE_OVERHEAD_TOKENS,
-    FileRef,
-    Item,
-    info_decoder,
-    recounted,
-)
-from context_node.contexts.window.lists import count_pair
-from context_node.contexts.window.notes import count_sentences
-from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
 from context_node.formats.acceptance import model_named
 from context_node.formats.preamble import (
     deferred_definitions,
@@ -72,6 +45,33 @@ from context_node.messages.parts import (
     without_thoughts,
 )
 from context_node.replication.replica import Replica
+from context_node.state.api.errors import ContextNotFound, InvalidRequest, accepted
+from context_node.state.api.requests import NewMessage
+from context_node.state.api.usage import UNKNOWN_MODEL
+from context_node.state.compaction.plan import Strategy
+from context_node.state.compaction.strategies import DEFAULT_STRATEGY
+from context_node.state.shard.commands import (
+    CopyPolicy,
+    CountCuts,
+    Defaults,
+    PolicyRecord,
+    Recount,
+    Rules,
+)
+from context_node.state.shard.context import Config
+from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.state.window.identifiers import count_identifiers
+from context_node.state.window.items import (
+    LIVE,
+    MESSAGE_OVERHEAD_TOKENS,
+    FileRef,
+    Item,
+    info_decoder,
+    recounted,
+)
+from context_node.state.window.lists import count_pair
+from context_node.state.window.notes import count_sentences
+from context_node.state.window.preambles import Preamble, PreambleChange, Sizes
 from context_node.tokens.rates import find_rates
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096

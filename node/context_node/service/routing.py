@@ -29,12 +29,12 @@ from context_node.cluster.endpoint import Endpoint
 from context_node.cluster.members import Members
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import RemoteCall
-from context_node.contexts.api.errors import Stale, Unavailable
-from context_node.contexts.shard.commands import Rules
 from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
+from context_node.state.api.errors import Stale, Unavailable
+from context_node.state.shard.commands import Rules
 
 FREE_ATTEMPTS = 2
 """Attempts that make no other write wait. A late tool result always needs two."""

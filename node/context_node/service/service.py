@@ -7,7 +7,6 @@ from typing import TypedDict
 from context_node.admission.streams import StreamBudget
 from context_node.backup.destination import Destination
 from context_node.cluster.members import ShardMap
-from context_node.contexts.shard.commands import Defaults, Rules
 from context_node.control.health.conditions import Readiness
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.appends.appends import Appends
@@ -38,6 +37,7 @@ from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_reads import WindowCache, WindowReads
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.state.shard.commands import Defaults, Rules
 from context_node.storage.disk import Worker
 
 

@@ -14,7 +14,10 @@ from contextlib import closing
 from dataclasses import replace
 from typing import NamedTuple
 
-from context_node.contexts.apply.machine import Machine
+from context_node.state.apply.machine import Machine
+from context_node.storage.databases.rows import StateChanges, to_applied
+from context_node.storage.databases.snapshots import remove_database
+from context_node.storage.databases.state_store import StateOptions, StateStore
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import StorageCorrupt, StorageFailed
 from context_node.storage.log.log_file import LogOptions
@@ -22,9 +25,6 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import IDENTITY_SUFFIX, MemberIdentity, read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
 from context_node.storage.sqlite import CACHE_BYTES_MIN, MARK_SUFFIX
-from context_node.storage.state.rows import StateChanges, to_applied
-from context_node.storage.state.snapshots import remove_database
-from context_node.storage.state.state_store import StateOptions, StateStore
 
 logger = logging.getLogger("contextstore.node")
 

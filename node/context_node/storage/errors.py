@@ -4,7 +4,7 @@ import errno
 
 import apsw
 
-from context_node.contexts.api.errors import Unavailable
+from context_node.state.api.errors import Unavailable
 
 CORRUPT = (
     "The stored data of this shard is corrupt on this node. A cluster repairs it by itself; for a"

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from context_node.admission.scheduler import in_thread
-from context_node.contexts.api.errors import Overloaded
+from context_node.state.api.errors import Overloaded
 from context_node.tokens.vocabularies import VOCABULARIES
 
 IDLE_S = 1.0

@@ -10,16 +10,16 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.api.results import ErrorResult
-from context_node.contexts.compaction.plan import Strategy
-from context_node.contexts.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
-from context_node.contexts.render import render_window
-from context_node.contexts.shard.commands import AppendMessages, Defaults, RewriteWindow
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.window.preambles import NO_PREAMBLE
 from context_node.http.schema.parsing import new_messages, read_message
 from context_node.service.preparation import defaults_for, preamble_change, prepare_all
 from context_node.service.windows.window_reads import WindowView
+from context_node.state.api.results import ErrorResult
+from context_node.state.compaction.plan import Strategy
+from context_node.state.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
+from context_node.state.render import render_window
+from context_node.state.shard.commands import AppendMessages, Defaults, RewriteWindow
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.window.preambles import NO_PREAMBLE
 from formats.validators import Submission
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES

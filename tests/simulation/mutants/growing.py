@@ -3,9 +3,9 @@
 from support.contexts.planted import Mutant
 
 BATCHES = "context_node.archive.batches"
-CHANGES = "context_node.contexts.shard.changes"
-DELTAS = "context_node.contexts.apply.deltas"
-IDEMPOTENCY = "context_node.contexts.shard.message_ids"
+CHANGES = "context_node.state.shard.changes"
+DELTAS = "context_node.state.apply.deltas"
+IDEMPOTENCY = "context_node.state.shard.message_ids"
 
 MUTANTS = (
     Mutant(

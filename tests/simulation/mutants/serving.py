@@ -8,7 +8,7 @@ READ_INDEX = "context_node.replication.pending"
 ENGINE = "context_node.replication.engine"
 ENDPOINT = "context_node.cluster.endpoint"
 COMMAND_NEEDS = "context_node.replication.command_needs"
-WINDOW = "context_node.contexts.window.window"
+WINDOW = "context_node.state.window.window"
 CONTEXT_CACHE = "context_node.replication.maintenance.context_cache"
 
 MUTANTS = (

@@ -4,7 +4,7 @@ from support.contexts.planted import Mutant
 
 REPLICA_STORE = "context_node.replication.replica_store"
 CONF_CHANGE = "context_node.cluster.moves"
-SNAPSHOTS = "context_node.storage.state.snapshots"
+SNAPSHOTS = "context_node.storage.databases.snapshots"
 REPLICA = "context_node.replication.replica"
 
 MUTANTS = (

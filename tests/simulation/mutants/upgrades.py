@@ -3,7 +3,7 @@
 from support.contexts.next_version import NEXT_VERSION
 from support.contexts.planted import Mutant
 
-CLUSTER_STATE = "context_node.contexts.shard.cluster_state"
+CLUSTER_STATE = "context_node.state.shard.cluster_state"
 REPLICA = "context_node.replication.replica"
 
 

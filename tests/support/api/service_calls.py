@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.errors import ContextNotFound
-from context_node.contexts.api.requests import Append, ListContexts, NewMessage, ReadWindow
-from context_node.contexts.api.results import Appended
 from context_node.service.service import Service
+from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.requests import Append, ListContexts, NewMessage, ReadWindow
+from context_node.state.api.results import Appended
 
 _texts = itertools.count(1)
 

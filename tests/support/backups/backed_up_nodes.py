@@ -13,11 +13,11 @@ from context_node.backup.destination import Destination
 from context_node.backup.format import Manifest
 from context_node.backup.layers import read_batches
 from context_node.backup.pages import Query
-from context_node.contexts.shard.context import read_meta
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.service import Service
-from context_node.storage.state.packing import unpack
-from context_node.storage.state.rows import ContextRow
+from context_node.state.shard.context import read_meta
+from context_node.storage.databases.packing import unpack
+from context_node.storage.databases.rows import ContextRow
 from support.nodes.in_process import NodeLife
 
 Hook = Callable[[Query], Awaitable[None]]

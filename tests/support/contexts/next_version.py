@@ -22,14 +22,14 @@ NEXT_VERSION = Mutant(
     "a second revision of the state machine",
     "S4",
     (
-        ("context_node.contexts.shard.commands", "NEWEST: Final = 1\n", "NEWEST: Final = 2\n"),
+        ("context_node.state.shard.commands", "NEWEST: Final = 1\n", "NEWEST: Final = 2\n"),
         (
-            "context_node.contexts.shard.commands",
+            "context_node.state.shard.commands",
             "SINCE: Final[Mapping[type, int]] = {}\n",
             "SINCE: Final[Mapping[type, int]] = {AppendMessages2: 2}\n",
         ),
         (
-            "context_node.contexts.shard.commands",
+            "context_node.state.shard.commands",
             "ContextCommand = (\n    AppendMessages\n",
             "class AppendMessages2(\n"
             "    AppendMessages, frozen=True, gc=False, array_like=True, tag='append/2'\n"
@@ -38,12 +38,12 @@ NEXT_VERSION = Mutant(
             "ContextCommand = (\n    AppendMessages2\n    | AppendMessages\n",
         ),
         (
-            "context_node.contexts.apply.machine",
+            "context_node.state.apply.machine",
             "            if type(command) is AppendMessages:\n",
             "            if isinstance(command, AppendMessages):\n",
         ),
         (
-            "context_node.contexts.apply.appends",
+            "context_node.state.apply.appends",
             "    for message in command.messages:\n        precedes = 0\n",
             "    for message in command.messages:\n"
             "        if type(command) is not AppendMessages:\n"
@@ -55,7 +55,7 @@ NEXT_VERSION = Mutant(
         (
             "context_node.replication.replica",
             "        if self.write_error is not None:\n",
-            "        from context_node.contexts.shard import commands\n"
+            "        from context_node.state.shard import commands\n"
             "        if type(command) is commands.AppendMessages and self.level() >= 2:\n"
             "            command = commands.AppendMessages2(*(getattr(command, name) for name in "
             "commands.AppendMessages.__struct_fields__))\n"

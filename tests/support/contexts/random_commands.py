@@ -15,8 +15,8 @@ from zlib import crc32
 import msgspec
 from hypothesis import strategies as st
 
-from context_node.contexts.api.results import CommandResult, Done
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import CommandResult, Done
+from context_node.state.shard.commands import (
     BeginRun,
     CopyPolicy,
     Defaults,
@@ -32,8 +32,8 @@ from context_node.contexts.shard.commands import (
     Rules,
     Tombstone,
 )
-from context_node.contexts.shard.hiding import Hiding
-from context_node.contexts.window.preambles import Preamble, PreambleChange, Sizes
+from context_node.state.shard.hiding import Hiding
+from context_node.state.window.preambles import Preamble, PreambleChange, Sizes
 from support.contexts.recalls import candidates
 from support.contexts.window_messages import RULES, Message, Part, system
 from support.disks.stored_shard import StoredShard

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.storage.state.rows import ContextRow, PolicyRow
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.storage.databases.rows import ContextRow, PolicyRow
 
 COPIED_COLUMNS: Final = {
     "contexts": ContextRow._fields,

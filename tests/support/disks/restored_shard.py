@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from context_node.backup.copies import ContextCopy, as_loaded
 from context_node.backup.row_checks import parse_record
-from context_node.contexts.api.results import Done, Put
-from context_node.contexts.shard.commands import CopyPolicy, FinishLoad
-from context_node.contexts.shard.context import CopiedMessage, read_record
-from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows
-from context_node.contexts.shard.policies import policy_decoder
+from context_node.state.api.results import Done, Put
+from context_node.state.shard.commands import CopyPolicy, FinishLoad
+from context_node.state.shard.context import CopiedMessage, read_record
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.loads import Completion, LoadPart, LoadRows
+from context_node.state.shard.policies import policy_decoder
 from support.contexts.window_messages import RULES, assistant, call, reasoning, result, system, user
 from support.disks.stored_shard import StoredShard
 

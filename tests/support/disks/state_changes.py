@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from context_node.contexts.api.results import Done
-from context_node.contexts.shard.context import IdRow, rowid
-from context_node.contexts.shard.index_terms import index_terms
-from context_node.storage.state.rows import NOTHING_APPLIED, Applied, ContextRow, StateChanges
-from context_node.storage.state.state_store import StateStore
+from context_node.state.api.results import Done
+from context_node.state.shard.context import IdRow, rowid
+from context_node.state.shard.index_terms import index_terms
+from context_node.storage.databases.rows import NOTHING_APPLIED, Applied, ContextRow, StateChanges
+from context_node.storage.databases.state_store import StateStore
 
 SHARD = 3
 RESULT = msgspec.msgpack.encode(Done())

@@ -12,14 +12,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from context_node.backup.row_checks import message_id
-from context_node.contexts.api.results import CommandResult, ErrorResult
-from context_node.contexts.apply.machine import Machine
-from context_node.contexts.apply.pins import find_unit, newest_callers
-from context_node.contexts.compaction.explanations import Explanation
-from context_node.contexts.compaction.fitting import fit
-from context_node.contexts.render import render_window, window_metadata
-from context_node.contexts.shard.changes import Found
-from context_node.contexts.shard.commands import (
+from context_node.state.api.results import CommandResult, ErrorResult
+from context_node.state.apply.machine import Machine
+from context_node.state.apply.pins import find_unit, newest_callers
+from context_node.state.compaction.explanations import Explanation
+from context_node.state.compaction.fitting import fit
+from context_node.state.render import render_window, window_metadata
+from context_node.state.shard.changes import Found
+from context_node.state.shard.commands import (
     AppendMessages,
     Command,
     Defaults,
@@ -37,26 +37,26 @@ from context_node.contexts.shard.commands import (
     decode_command,
     encode_command,
 )
-from context_node.contexts.shard.context import Context, IdRow, KeyRow, read_context
-from context_node.contexts.shard.erasures import ERASED_DIGEST
-from context_node.contexts.shard.hiding import spans
-from context_node.contexts.shard.past_windows import (
+from context_node.state.shard.context import Context, IdRow, KeyRow, read_context
+from context_node.state.shard.erasures import ERASED_DIGEST
+from context_node.state.shard.hiding import spans
+from context_node.state.shard.past_windows import (
     needed_versions,
     past_window,
     read_rewrite,
     whole_extents,
 )
-from context_node.contexts.shard.policies import (
+from context_node.state.shard.policies import (
     StoredPolicy,
     parse_policy,
     policy_decoder,
     policy_encoder,
 )
-from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.window.extents import Extent, held_ranges
-from context_node.contexts.window.items import info_decoder
-from context_node.contexts.window.preambles import decode_preamble, encode_preamble
-from context_node.storage.state.packing import unpack
+from context_node.state.shard.shard_state import Event
+from context_node.state.window.extents import Extent, held_ranges
+from context_node.state.window.items import info_decoder
+from context_node.state.window.preambles import decode_preamble, encode_preamble
+from context_node.storage.databases.packing import unpack
 from support.contexts.window_messages import (
     RULES,
     Message,

@@ -8,8 +8,8 @@ from typing import Any
 import zstandard
 
 from context_node.messages.dictionary import DICTIONARY
-from context_node.storage.state.packing import pack, unpack
-from context_node.storage.state.state_store import StateStore
+from context_node.storage.databases.packing import pack, unpack
+from context_node.storage.databases.state_store import StateStore
 
 FRAGMENT_BYTES = 16
 

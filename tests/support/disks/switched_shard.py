@@ -3,14 +3,14 @@
 from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar, cast
 
-from context_node.contexts.api.results import CommandResult
-from context_node.contexts.shard.commands import NewHead, StoredMessage, SwitchBranch
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.hiding import Hiding
-from context_node.contexts.window.ranges import Range
 from context_node.service.history import HistoryReader
 from context_node.service.windows.loader import WindowLoader
-from context_node.storage.state.rows import RewriteRow
+from context_node.state.api.results import CommandResult
+from context_node.state.shard.commands import NewHead, StoredMessage, SwitchBranch
+from context_node.state.shard.context import Context
+from context_node.state.shard.hiding import Hiding
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.rows import RewriteRow
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
 

@@ -24,8 +24,11 @@ from typing import Any
 import apsw
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import ApiError, ContextNotFound, Overloaded
-from context_node.contexts.api.requests import (
+from context_node.replication.engine import Engine
+from context_node.server.options import NodeOptions
+from context_node.service.service import Service
+from context_node.state.api.errors import ApiError, ContextNotFound, Overloaded
+from context_node.state.api.requests import (
     Append,
     ChooseBranch,
     Compact,
@@ -36,9 +39,6 @@ from context_node.contexts.api.requests import (
     ReadWindow,
     Usage,
 )
-from context_node.replication.engine import Engine
-from context_node.server.options import NodeOptions
-from context_node.service.service import Service
 from context_node.storage.errors import StorageError
 from context_node.storage.sqlite import Synchronous
 from support.api.service_calls import history, message

@@ -18,7 +18,7 @@ from typing import Any
 from yarl import URL
 
 from context_node import tokens
-from context_node.contexts.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
 from support.api.http_api import Api
 from support.media import png

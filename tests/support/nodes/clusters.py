@@ -12,11 +12,11 @@ from typing import Any
 
 from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.admin import ClusterAdmin
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.requests import Append
 from context_node.control.health.cluster_view import ClusterView
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.cluster_parts import ClusterParts
+from context_node.state.api.errors import ApiError
+from context_node.state.api.requests import Append
 from support.api.service_calls import message
 from support.machine.ports import free_port
 from support.nodes.in_process import NodeLife, life

@@ -9,12 +9,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
 
-from context_node.contexts.apply.machine import Machine
 from context_node.raft import ConfState, Group
 from context_node.replication.replica import Replica
+from context_node.state.apply.machine import Machine
 from context_node.storage.data_directory import FIRST_INDEX
-from context_node.storage.state.rows import Applied
-from context_node.storage.state.state_store import StateOptions, StateStore
+from context_node.storage.databases.rows import Applied
+from context_node.storage.databases.state_store import StateOptions, StateStore
 from support.disks.power_cut_vfs import PowerCutDisk
 
 Entry = tuple[int, int, int, bytes]

@@ -26,34 +26,6 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.file_objects import read_chunks
 from context_node.backup.pages import FILE_PAGE_BYTES, FileQuery, encode_response
 from context_node.backup.row_checks import message_id
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.results import CommandResult, ErrorResult
-from context_node.contexts.shard.changes import Changes
-from context_node.contexts.shard.commands import (
-    Command,
-    FinishLoad,
-    NoteArchived,
-    PreparedCommand,
-    Rules,
-    StoredMessage,
-    decode_command,
-)
-from context_node.contexts.shard.context import (
-    SEQ_MASK,
-    Context,
-    ContextMeta,
-    CopiedMessage,
-    IdRow,
-    read_meta,
-    read_record,
-    rowid,
-)
-from context_node.contexts.shard.erasures import all_redacted, redacted
-from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
-from context_node.contexts.shard.loads import Completion, LoadPart, LoadRows
-from context_node.contexts.window.extents import Extent, Unchanged, held_ranges
-from context_node.contexts.window.items import Info, info_decoder, info_encoder, timestamp
-from context_node.contexts.window.preambles import NO_PREAMBLE, encode_preamble
 from context_node.messages.file_stubs import find_stubs
 from context_node.messages.parts import TEXT, PartInfo, encode_json
 from context_node.raft import EntryKind, LoggedEntry
@@ -63,21 +35,49 @@ from context_node.replication.command_needs import (
     needs_stored_rows,
     without_references,
 )
-from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageCorrupt
-from context_node.storage.sqlite import connect
-from context_node.storage.state import tables
-from context_node.storage.state.files import CHUNK, OBJECT, decode_held
-from context_node.storage.state.packing import pack
-from context_node.storage.state.rows import (
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.api.results import CommandResult, ErrorResult
+from context_node.state.shard.changes import Changes
+from context_node.state.shard.commands import (
+    Command,
+    FinishLoad,
+    NoteArchived,
+    PreparedCommand,
+    Rules,
+    StoredMessage,
+    decode_command,
+)
+from context_node.state.shard.context import (
+    SEQ_MASK,
+    Context,
+    ContextMeta,
+    CopiedMessage,
+    IdRow,
+    read_meta,
+    read_record,
+    rowid,
+)
+from context_node.state.shard.erasures import all_redacted, redacted
+from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
+from context_node.state.shard.loads import Completion, LoadPart, LoadRows
+from context_node.state.window.extents import Extent, Unchanged, held_ranges
+from context_node.state.window.items import Info, info_decoder, info_encoder, timestamp
+from context_node.state.window.preambles import NO_PREAMBLE, encode_preamble
+from context_node.storage.databases import tables
+from context_node.storage.databases.files import CHUNK, OBJECT, decode_held
+from context_node.storage.databases.packing import pack
+from context_node.storage.databases.rows import (
     ContextRow,
     StateChanges,
     machine_record,
     read_machine,
     state_changes,
 )
-from context_node.storage.state.state_store import StateStore
-from context_node.storage.state.tables import read_applied
+from context_node.storage.databases.state_store import StateStore
+from context_node.storage.databases.tables import read_applied
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.errors import StorageCorrupt
+from context_node.storage.sqlite import connect
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
 """(id, incarnation, first, last): those of the messages [first, last] that the archive has."""

@@ -17,19 +17,19 @@ from pathlib import Path
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.offline.repair import ReadArchive, Repair, Replay, find_lost
-from context_node.contexts.window.items import timestamp
 from context_node.raft import ConfState, CorruptRecord, EntryKind, LoggedEntry, unpack_log_record
 from context_node.replication.shards import SYSTEM_SHARD
+from context_node.state.window.items import timestamp
 from context_node.storage.data_directory import STATE_NAME
+from context_node.storage.databases.rows import machine_record
+from context_node.storage.databases.snapshots import remove_database
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
 from context_node.storage.sqlite import MARK_SUFFIX, connect
-from context_node.storage.state.rows import machine_record
-from context_node.storage.state.snapshots import remove_database
-from context_node.storage.state.state_store import StateStore
 
 _ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
 """The files of a database to open. Without its mark, a WAL is read up to its first damage."""

@@ -23,16 +23,16 @@ from context_node.cli.archive.verifier import Comparison, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each, in_order
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.shard.context import (
+from context_node.server.exits import CannotStart, WorkFailed
+from context_node.state.shard.context import (
     ContextMeta,
     CopiedMessage,
     WindowRecord,
     read_record,
     read_unsealed,
 )
-from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
-from context_node.contexts.window.items import timestamp
-from context_node.server.exits import CannotStart, WorkFailed
+from context_node.state.shard.loads import Completion, LoadPart, RowBatch
+from context_node.state.window.items import timestamp
 from contextstore import AsyncStore
 
 PART_BYTES = 512 * 1024

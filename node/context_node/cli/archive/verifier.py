@@ -32,11 +32,11 @@ from context_node.cli.remote.client import (
 )
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.shard.context import CopiedMessage, read_meta, read_unsealed
-from context_node.contexts.window.items import info_decoder
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, split_at_stubs, written
 from context_node.service.history import HIDDEN, patched_body
+from context_node.state.shard.context import CopiedMessage, read_meta, read_unsealed
+from context_node.state.window.items import info_decoder
 from contextstore import AsyncStore, NotFound, ServerError, Unavailable
 
 FINDINGS_MAX = 1_000

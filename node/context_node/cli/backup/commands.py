@@ -37,11 +37,11 @@ from context_node.cli.remote.options import (
     resumable,
 )
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.api.fields import RETENTION_UNITS
-from context_node.contexts.shard.retention import parse_duration_s
-from context_node.contexts.window.items import timestamp
 from context_node.control.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart, WorkFailed
+from context_node.state.api.fields import RETENTION_UNITS
+from context_node.state.shard.retention import parse_duration_s
+from context_node.state.window.items import timestamp
 
 LACKS_FILES = 3
 """Exit code for a backup that is stored and can be restored, but lacks corrupt files."""

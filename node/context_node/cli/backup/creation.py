@@ -27,9 +27,9 @@ from context_node.backup.pages import BackupInput, Origin, Query
 from context_node.cli.archive.commands import URI, open_archive
 from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.shard.commands import StoredMessage
 from context_node.control.health.cluster_view import bytes_text
 from context_node.server.exits import CannotStart
+from context_node.state.shard.commands import StoredMessage
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageError
 from context_node.storage.sqlite import connect

@@ -33,9 +33,9 @@ from context_node.backup.resharding import RestorePlan, backup_id_in, plan_resto
 from context_node.cli.archive.commands import URI, open_archive
 from context_node.cli.backup.creation import MSGPACK, NodeSource
 from context_node.cli.remote.progress import ProgressBar
-from context_node.contexts.api.errors import Unprocessable
-from context_node.contexts.apply.loads import check_can_restore
-from context_node.contexts.shard.loads import ClusterRestore
+from context_node.state.api.errors import Unprocessable
+from context_node.state.apply.loads import check_can_restore
+from context_node.state.shard.loads import ClusterRestore
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8

@@ -11,9 +11,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from context_node.contexts.api.errors import InvalidPolicy
-from context_node.contexts.compaction.strategies import parse_strategy
 from context_node.http.handlers.policies import REDACTED
+from context_node.state.api.errors import InvalidPolicy
+from context_node.state.compaction.strategies import parse_strategy
 from contextstore import AccessDenied, AsyncStore, NotFound
 
 FIELDS = (

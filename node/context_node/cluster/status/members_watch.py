@@ -16,13 +16,13 @@ from context_node.cluster.members import Members
 from context_node.cluster.moves import CAUGHT_UP_ENTRIES
 from context_node.cluster.reports import Reports
 from context_node.cluster.rpc import ReportedShard
-from context_node.contexts.shard.cluster_state import NodeRecord
 from context_node.control.health.conditions import NodeCondition
 from context_node.control.placement.machines import TOLERANT_VOTERS_MIN, is_fatal
 from context_node.control.placement.planner import largest_odd
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import ReplicaStore
 from context_node.replication.shards import SYSTEM_SHARD, host_node
+from context_node.state.shard.cluster_state import NodeRecord
 
 RESTART_S_MAX = 330.0
 """Time after which a node that kept restarting counts as unreachable. Kubernetes waits up to five

@@ -7,8 +7,6 @@ import msgspec
 from context_node.cluster.moves import CAUGHT_UP_ENTRIES
 from context_node.cluster.rpc import Follower, NodeStatus, ReplicaStatus
 from context_node.cluster.status.members_watch import MemberAbsence
-from context_node.contexts.shard.cluster_state import NodeRecord
-from context_node.contexts.window.items import timestamp
 from context_node.control.health.cluster_view import (
     ArchiveView,
     BackupView,
@@ -21,6 +19,8 @@ from context_node.control.health.headline import headline, sections
 from context_node.control.health.services import combined_services
 from context_node.control.placement.planner import largest_odd
 from context_node.replication.shards import SYSTEM_SHARD, host_node
+from context_node.state.shard.cluster_state import NodeRecord
+from context_node.state.window.items import timestamp
 
 Absence = Callable[[NodeRecord], MemberAbsence]
 

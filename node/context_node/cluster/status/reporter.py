@@ -21,8 +21,6 @@ from context_node.cluster.reports import ReceivedReport, Reports
 from context_node.cluster.rpc import Follower, NodeHealth, NodeStatus, ReplicaStatus, Report
 from context_node.cluster.status.members_watch import MemberAbsence
 from context_node.cluster.status.overview import cluster_view
-from context_node.contexts.shard.cluster_state import NodeRecord
-from context_node.contexts.shard.policies import Policy
 from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,
@@ -33,6 +31,8 @@ from context_node.control.health.conditions import NodeCondition, Readiness
 from context_node.control.health.services import OutsideService, ServiceHealth, ServiceView
 from context_node.replication.replica import Replica
 from context_node.replication.replica_store import FIRST_NODE, ReplicaStore
+from context_node.state.shard.cluster_state import NodeRecord
+from context_node.state.shard.policies import Policy
 
 
 @dataclass(kw_only=True, eq=False)

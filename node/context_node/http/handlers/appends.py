@@ -21,17 +21,6 @@ from msgspec import UNSET
 from context_node.admission.scheduler import in_slices, in_thread, next_slice
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import (
-    ApiError,
-    FileNotFound,
-    InvalidRequest,
-    Overloaded,
-    TooLarge,
-    Unprocessable,
-)
-from context_node.contexts.api.requests import Append, Delta, NewMessage, ReadWindow
-from context_node.contexts.api.results import Appended, ErrorResult
-from context_node.contexts.window.items import SYSTEM_ROLES
 from context_node.http.auth import require
 from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.handlers.contexts import call_settings
@@ -58,6 +47,17 @@ from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_node.messages.parts import RESULT, part_kind
 from context_node.messages.shapes import FormatError
 from context_node.service.service import Service
+from context_node.state.api.errors import (
+    ApiError,
+    FileNotFound,
+    InvalidRequest,
+    Overloaded,
+    TooLarge,
+    Unprocessable,
+)
+from context_node.state.api.requests import Append, Delta, NewMessage, ReadWindow
+from context_node.state.api.results import Appended, ErrorResult
+from context_node.state.window.items import SYSTEM_ROLES
 from context_node.tokens.counting import FILE_TOKENIZER, count_text_file, load
 from context_node.tokens.media import measure_content
 

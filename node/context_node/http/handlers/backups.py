@@ -9,14 +9,14 @@ from aiohttp import web
 
 from context_node.backup.erasures import PART_EVENTS
 from context_node.backup.pages import Origin, PageRequest
-from context_node.contexts.api.errors import InvalidRequest
-from context_node.contexts.shard.audit import EVENTS_MAX, AuditEvent
-from context_node.contexts.shard.cluster_state import BackupRecord
-from context_node.contexts.shard.commands import PolicyRecord
-from context_node.contexts.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
+from context_node.state.api.errors import InvalidRequest
+from context_node.state.shard.audit import EVENTS_MAX, AuditEvent
+from context_node.state.shard.cluster_state import BackupRecord
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
 
 BACKUP = "/v1/cluster/backup"
 BODY_BYTES_MAX = 64 * 1024

@@ -11,7 +11,6 @@ from context_node.admission.rates import KeyCounts
 from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.admin import ClusterAdmin
 from context_node.cluster.members import ShardMap
-from context_node.contexts.api.errors import InvalidRequest, Unprocessable
 from context_node.control.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.calls import Call
 from context_node.http.environment import Environment
@@ -33,6 +32,7 @@ from context_node.http.schema.responses import (
     KeyUsage,
     NodePoliciesResponse,
 )
+from context_node.state.api.errors import InvalidRequest, Unprocessable
 
 BODY_BYTES_MAX = 64 * 1024
 SHARD = "/v1/cluster/shards/{shard}"

@@ -12,19 +12,6 @@ from msgspec import UNSET
 
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Identity
-from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unavailable
-from context_node.contexts.api.fields import RETENTION_PATTERN, RETENTION_UNITS
-from context_node.contexts.api.requests import (
-    CallSettings,
-    ChooseBranch,
-    Fork,
-    ListContexts,
-    PatchMetadata,
-    PolicyChoice,
-    PutContext,
-)
-from context_node.contexts.api.searches import Recall
-from context_node.contexts.api.views import ContextView
 from context_node.formats.preamble import check_instructions, check_tools, unwrapped
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
@@ -54,6 +41,19 @@ from context_node.http.schema.responses import ContextsResponse
 from context_node.messages.parts import encode_json
 from context_node.messages.shapes import FormatError
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
+from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
+from context_node.state.api.fields import RETENTION_PATTERN, RETENTION_UNITS
+from context_node.state.api.requests import (
+    CallSettings,
+    ChooseBranch,
+    Fork,
+    ListContexts,
+    PatchMetadata,
+    PolicyChoice,
+    PutContext,
+)
+from context_node.state.api.searches import Recall
+from context_node.state.api.views import ContextView
 
 routes = Routes("Contexts", errors=WRITE_ERRORS)
 

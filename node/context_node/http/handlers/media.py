@@ -23,9 +23,6 @@ from msgspec import UNSET
 
 from context_node import formats
 from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
-from context_node.contexts.api.errors import ApiError
-from context_node.contexts.api.views import Page, TrialResult
-from context_node.contexts.window.items import FileRef
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
 from context_node.http.responses import RangeNotSatisfiable, error_response
@@ -36,6 +33,9 @@ from context_node.service.files.files import AHEAD_FILES_MAX, PIECE_BYTES, file_
 from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
+from context_node.state.api.errors import ApiError
+from context_node.state.api.views import Page, TrialResult
+from context_node.state.window.items import FileRef
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", is_stream=True, has_ranges=True, ignores_query=True, content_type="*/*")

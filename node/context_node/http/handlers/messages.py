@@ -13,10 +13,6 @@ from msgspec import UNSET
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread, in_thread_if
-from context_node.contexts.api.errors import ApiError, InvalidRequest
-from context_node.contexts.api.requests import PatchMetadata, Shown
-from context_node.contexts.api.searches import Hits, Notes, SearchContexts
-from context_node.contexts.api.views import Page
 from context_node.http import auth
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.handlers.contexts import checked_patch
@@ -59,6 +55,10 @@ from context_node.http.schema.responses import (
     VersionResponse,
 )
 from context_node.messages.file_stubs import file_keys
+from context_node.state.api.errors import ApiError, InvalidRequest
+from context_node.state.api.requests import PatchMetadata, Shown
+from context_node.state.api.searches import Hits, Notes, SearchContexts
+from context_node.state.api.views import Page
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))

@@ -11,9 +11,6 @@ from aiohttp import web
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import InvalidRequest
-from context_node.contexts.api.requests import PreviewPolicy, PutContext, PutPolicy
-from context_node.contexts.api.views import NamedPolicyView, PolicyPreview
 from context_node.http import auth
 from context_node.http.calls import DETAILS, Call, valid_id
 from context_node.http.handlers.appends import read_upload
@@ -35,6 +32,9 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
 from context_node.http.schema.queries import PolicyQuery
 from context_node.http.schema.responses import PoliciesResponse
+from context_node.state.api.errors import InvalidRequest
+from context_node.state.api.requests import PreviewPolicy, PutContext, PutPolicy
+from context_node.state.api.views import NamedPolicyView, PolicyPreview
 
 routes = Routes("Policies")
 

@@ -11,9 +11,6 @@ from msgspec import UNSET
 
 from context_node.admission.scheduler import in_slices
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import ContextNotFound, InvalidRequest
-from context_node.contexts.shard.audit import AuditEvent, AuditFilter, subject_hash
-from context_node.contexts.window.items import timestamp
 from context_node.http import auth
 from context_node.http.calls import DETAILS, REQUEST_ID, Call
 from context_node.http.handlers.media import exported
@@ -29,6 +26,9 @@ from context_node.http.schema.responses import (
 )
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
+from context_node.state.api.errors import ContextNotFound, InvalidRequest
+from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
+from context_node.state.window.items import timestamp
 
 routes = Routes("Privacy")
 

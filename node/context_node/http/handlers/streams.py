@@ -21,9 +21,6 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from context_node.admission.streams import StreamMemory
-from context_node.contexts.api.errors import ApiError, ContextNotFound, InvalidRequest
-from context_node.contexts.api.fields import SEQ_MAX
-from context_node.contexts.api.views import Frame
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot
@@ -36,6 +33,9 @@ from context_node.messages.file_stubs import file_keys, inline_bytes
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 from context_node.service.streams.subscriptions import BYTES_PER_PULL
+from context_node.state.api.errors import ApiError, ContextNotFound, InvalidRequest
+from context_node.state.api.fields import SEQ_MAX
+from context_node.state.api.views import Frame
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Streams")

@@ -5,16 +5,6 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.base.security.key_format import Scope
-from context_node.contexts.api.errors import InvalidRequest, Unprocessable
-from context_node.contexts.api.requests import (
-    TOKEN_BUDGET_MAX,
-    CallSettings,
-    Compact,
-    PutContext,
-    ReadWindow,
-    Usage,
-)
-from context_node.contexts.api.views import ContextView, WindowJson
 from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.calls import Call
 from context_node.http.handlers.appends import read_upload
@@ -27,6 +17,16 @@ from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
 from context_node.messages.shapes import FormatError
+from context_node.state.api.errors import InvalidRequest, Unprocessable
+from context_node.state.api.requests import (
+    TOKEN_BUDGET_MAX,
+    CallSettings,
+    Compact,
+    PutContext,
+    ReadWindow,
+    Usage,
+)
+from context_node.state.api.views import ContextView, WindowJson
 
 routes = Routes("Window", errors=WRITE_ERRORS)
 

@@ -11,7 +11,8 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from context_node.contexts.api.fields import (
+from context_node.http.schema.queries import Cursor, Format, Prefix
+from context_node.state.api.fields import (
     MESSAGE,
     SEQ_MAX,
     Base,
@@ -33,9 +34,8 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.requests import NewText
-from context_node.contexts.api.searches import Recall
-from context_node.http.schema.queries import Cursor, Format, Prefix
+from context_node.state.api.requests import NewText
+from context_node.state.api.searches import Recall
 
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")

@@ -26,10 +26,6 @@ from msgspec import inspect
 
 from context_node import formats
 from context_node.base.config.settings import HttpLimits
-from context_node.contexts.api.errors import InvalidRequest, TooLarge, Unprocessable
-from context_node.contexts.api.fields import Tokens
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
 from context_node.formats.media_rules import unix_s
 from context_node.formats.turns import message_members
 from context_node.formats.usage import is_summed, read_counts
@@ -37,6 +33,10 @@ from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.queries import StreamQuery
 from context_node.messages.parts import check_part
 from context_node.messages.shapes import FormatError, object_or_empty
+from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
+from context_node.state.api.fields import Tokens
+from context_node.state.api.requests import NewMessage
+from context_node.state.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
 
 T = TypeVar("T")
 

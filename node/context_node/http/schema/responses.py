@@ -9,7 +9,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from context_node.contexts.api.fields import (
+from context_node.control.health.cluster_view import NodePolicies
+from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
     Count,
@@ -26,10 +27,9 @@ from context_node.contexts.api.fields import (
     Tools,
     Version,
 )
-from context_node.contexts.api.searches import RecallResult
-from context_node.contexts.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
-from context_node.contexts.shard.audit import Cause
-from context_node.control.health.cluster_view import NodePolicies
+from context_node.state.api.searches import RecallResult
+from context_node.state.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
+from context_node.state.shard.audit import Cause
 
 CONFIG_FIELDS = (
     *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),

@@ -8,8 +8,8 @@ while it has changes that are not stored yet, or while a client follows it.
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from context_node.contexts.shard.context import Context
 from context_node.replication.replica import Replica
+from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
 """Measured memory of the objects of a context, an item and an extent, without their text."""

@@ -13,8 +13,6 @@ from contextlib import suppress
 from functools import partial
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.contexts.api.errors import Unavailable
-from context_node.contexts.shard.file_state import CHUNK_BYTES
 from context_node.replication.engine import Engine
 from context_node.replication.maintenance.context_cache import ContextCache
 from context_node.replication.maintenance.schedules import (
@@ -27,9 +25,11 @@ from context_node.replication.maintenance.schedules import (
 )
 from context_node.replication.maintenance.vacuum import Vacuum
 from context_node.replication.replica import Replica
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.storage.databases.state_store import STEP_BYTES
 from context_node.storage.disk import DiskSpace, Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.state.state_store import STEP_BYTES
 
 MARK_SYNC_S = 0.5
 """Minimum time between two syncs of the log's commit mark. After a power cut, damage to later

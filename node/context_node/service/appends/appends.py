@@ -19,34 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import reserve_memory
-from context_node.contexts.api.errors import (
-    ApiError,
-    InvalidRequest,
-    MessageNotFound,
-    OutcomeUnknown,
-    Overloaded,
-    Stale,
-    Unavailable,
-    VersionGone,
-    accepted,
-)
-from context_node.contexts.api.requests import Append, CallSettings, NewMessage, ReadWindow
-from context_node.contexts.api.results import Appended, ErrorResult
-from context_node.contexts.api.views import WindowJson
-from context_node.contexts.apply.checks import check_active, model_basis, window_basis
-from context_node.contexts.shard.commands import (
-    AppendMessages,
-    Defaults,
-    GrowMessage,
-    KeyUse,
-    NewHead,
-    PutConfig,
-    key_use,
-)
-from context_node.contexts.shard.context import ACTIVE, Config, Context
-from context_node.contexts.shard.policies import first_config, recall_for, strategy_for
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.shard_state import not_found
 from context_node.messages.parts import encode_json
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
@@ -71,6 +43,34 @@ from context_node.service.search.recalls import Recaller
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
+from context_node.state.api.errors import (
+    ApiError,
+    InvalidRequest,
+    MessageNotFound,
+    OutcomeUnknown,
+    Overloaded,
+    Stale,
+    Unavailable,
+    VersionGone,
+    accepted,
+)
+from context_node.state.api.requests import Append, CallSettings, NewMessage, ReadWindow
+from context_node.state.api.results import Appended, ErrorResult
+from context_node.state.api.views import WindowJson
+from context_node.state.apply.checks import check_active, model_basis, window_basis
+from context_node.state.shard.commands import (
+    AppendMessages,
+    Defaults,
+    GrowMessage,
+    KeyUse,
+    NewHead,
+    PutConfig,
+    key_use,
+)
+from context_node.state.shard.context import ACTIVE, Config, Context
+from context_node.state.shard.policies import first_config, recall_for, strategy_for
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.shard_state import not_found
 
 logger = logging.getLogger("contextstore.service")
 

@@ -23,17 +23,6 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node import formats, tokens
-from context_node.contexts.api.errors import ApiError, InvalidRequest, TooLarge, Unprocessable
-from context_node.contexts.api.requests import Delta, NewMessage, Part
-from context_node.contexts.api.results import Appended
-from context_node.contexts.apply.checks import model_basis
-from context_node.contexts.apply.deltas import check_base
-from context_node.contexts.shard.commands import GrowMessage
-from context_node.contexts.shard.context import Context, IdRow, messages_budget
-from context_node.contexts.shard.message_ids import DIGEST_BYTES
-from context_node.contexts.shard.policies import strategy_for
-from context_node.contexts.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.contexts.shard.splices import find_splices
 from context_node.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
 from context_node.messages.file_stubs import STUB_CHARS, parse_stub
 from context_node.messages.parts import (
@@ -56,6 +45,17 @@ from context_node.service.preparation import (
     tools_in_force,
 )
 from context_node.service.routing import On, Operations, write
+from context_node.state.api.errors import ApiError, InvalidRequest, TooLarge, Unprocessable
+from context_node.state.api.requests import Delta, NewMessage, Part
+from context_node.state.api.results import Appended
+from context_node.state.apply.checks import model_basis
+from context_node.state.apply.deltas import check_base
+from context_node.state.shard.commands import GrowMessage
+from context_node.state.shard.context import Context, IdRow, messages_budget
+from context_node.state.shard.message_ids import DIGEST_BYTES
+from context_node.state.shard.policies import strategy_for
+from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
+from context_node.state.shard.splices import find_splices
 
 REVISIONS_BYTES_MAX = 16 << 20
 """Maximum size of the open messages that a node keeps. They take about twice that in memory."""

@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import takewhile
 
-from context_node.contexts.api.requests import NewMessage
-from context_node.contexts.shard.context import Context, calibration, calibration_max, extra_tokens
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.window.items import Item
 from context_node.formats.acceptance import model_named
 from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo
+from context_node.state.api.requests import NewMessage
+from context_node.state.shard.context import Context, calibration, calibration_max, extra_tokens
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.window.items import Item
 from context_node.tokens.vocabularies import ESTIMATES
 
 USAGE_TOLERANCE_MIN = 50

@@ -5,15 +5,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.admission.scheduler import gather_all, next_slice
-from context_node.contexts.api.errors import ContextNotFound, Unprocessable, accepted
-from context_node.contexts.shard.clock_resets import SKEW_MS, is_ahead
-from context_node.contexts.shard.commands import ResetClock, ResetTimes
-from context_node.contexts.shard.context import Context, read_meta
-from context_node.contexts.window.items import timestamp
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.lookups import stored_replica
 from context_node.service.routing import On, Operations, write
+from context_node.state.api.errors import ContextNotFound, Unprocessable, accepted
+from context_node.state.shard.clock_resets import SKEW_MS, is_ahead
+from context_node.state.shard.commands import ResetClock, ResetTimes
+from context_node.state.shard.context import Context, read_meta
+from context_node.state.window.items import timestamp
 
 CONTEXTS_PER_CALL = 2_000
 CONTEXTS_AT_ONCE = 50

@@ -12,43 +12,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_slices, next_slice, reserve_memory
-from context_node.contexts.api.errors import Overloaded, Unprocessable, accepted
-from context_node.contexts.api.requests import Compact, PreviewPolicy
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.api.views import PolicyPreview, TrialResult
-from context_node.contexts.apply.checks import conflict, model_basis, window_basis
-from context_node.contexts.apply.switches import pinned_seqs
-from context_node.contexts.compaction.fitting import Replay
-from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
-from context_node.contexts.render import window_metadata
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import (
-    PutConfig,
-    RebuildWindow,
-    RewriteWindow,
-    StoredMessage,
-    key_use,
-)
-from context_node.contexts.shard.context import (
-    Config,
-    Context,
-    calibration,
-    opening_tokens,
-)
-from context_node.contexts.shard.policies import changed_configs, first_config
-from context_node.contexts.shard.prepared_messages import PreparedMessage
-from context_node.contexts.shard.shard_state import ShardState
-from context_node.contexts.window.items import (
-    LIVE,
-    SUMMARY,
-    SYSTEM_ROLES,
-    Info,
-    Item,
-    info_decoder,
-    live_item,
-)
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
-from context_node.contexts.window.ranges import Range, merged, without
 from context_node.formats import PARTS
 from context_node.messages.parts import encode_json, shown_part
 from context_node.replication.replica import Replica
@@ -63,6 +26,43 @@ from context_node.service.preparation import MessagePreparer, count_preamble, to
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
+from context_node.state.api.errors import Overloaded, Unprocessable, accepted
+from context_node.state.api.requests import Compact, PreviewPolicy
+from context_node.state.api.results import Rewritten
+from context_node.state.api.views import PolicyPreview, TrialResult
+from context_node.state.apply.checks import conflict, model_basis, window_basis
+from context_node.state.apply.switches import pinned_seqs
+from context_node.state.compaction.fitting import Replay
+from context_node.state.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_node.state.render import window_metadata
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import (
+    PutConfig,
+    RebuildWindow,
+    RewriteWindow,
+    StoredMessage,
+    key_use,
+)
+from context_node.state.shard.context import (
+    Config,
+    Context,
+    calibration,
+    opening_tokens,
+)
+from context_node.state.shard.policies import changed_configs, first_config
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.items import (
+    LIVE,
+    SUMMARY,
+    SYSTEM_ROLES,
+    Info,
+    Item,
+    info_decoder,
+    live_item,
+)
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble
+from context_node.state.window.ranges import Range, merged, without
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""

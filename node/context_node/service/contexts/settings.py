@@ -19,32 +19,6 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, reserve_memory
-from context_node.contexts.api.errors import (
-    ArchiveUnavailable,
-    PolicyDeleted,
-    SettingsNeeded,
-    Unprocessable,
-    accepted,
-)
-from context_node.contexts.api.requests import CallSettings, PutContext, ReadWindow
-from context_node.contexts.api.results import Put
-from context_node.contexts.apply.checks import model_basis, version_basis
-from context_node.contexts.apply.recounts import recounted_items
-from context_node.contexts.compaction.limits import limits_of
-from context_node.contexts.compaction.plan import Plan, is_due
-from context_node.contexts.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
-from context_node.contexts.shard.context import (
-    ACTIVE,
-    LONG_ITEMS,
-    Config,
-    Context,
-    messages_budget,
-    reconfigure,
-)
-from context_node.contexts.shard.policies import changed_configs, changed_metadata, first_config
-from context_node.contexts.window.items import MARKER
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, changed_preamble
-from context_node.contexts.window.window import Window
 from context_node.formats.acceptance import model_named
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
@@ -61,6 +35,32 @@ from context_node.service.preparation import (
 from context_node.service.routing import Proposer
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.state.api.errors import (
+    ArchiveUnavailable,
+    PolicyDeleted,
+    SettingsNeeded,
+    Unprocessable,
+    accepted,
+)
+from context_node.state.api.requests import CallSettings, PutContext, ReadWindow
+from context_node.state.api.results import Put
+from context_node.state.apply.checks import model_basis, version_basis
+from context_node.state.apply.recounts import recounted_items
+from context_node.state.compaction.limits import limits_of
+from context_node.state.compaction.plan import Plan, is_due
+from context_node.state.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
+from context_node.state.shard.context import (
+    ACTIVE,
+    LONG_ITEMS,
+    Config,
+    Context,
+    messages_budget,
+    reconfigure,
+)
+from context_node.state.shard.policies import changed_configs, changed_metadata, first_config
+from context_node.state.window.items import MARKER
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, changed_preamble
+from context_node.state.window.window import Window
 from context_node.tokens import find_rates
 
 NO_CHANGE = PutContext()

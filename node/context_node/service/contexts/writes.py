@@ -17,48 +17,6 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, reserve_memory
-from context_node.contexts.api.errors import (
-    ContextNotFound,
-    VersionConflict,
-    accepted,
-)
-from context_node.contexts.api.patched_metadata import overlaid
-from context_node.contexts.api.requests import (
-    ChooseBranch,
-    MessageName,
-    PatchMetadata,
-    PutContext,
-    Usage,
-)
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.api.views import ContextView, StoredContext
-from context_node.contexts.apply.checks import (
-    check_active,
-    check_seq,
-    version_basis,
-    window_basis,
-)
-from context_node.contexts.apply.pins import check_may_pin
-from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import (
-    KeyUse,
-    PatchMessageMetadata,
-    PatchMetadataCommand,
-    PinMessage,
-    Purge,
-    ReportUsage,
-    SwitchBranch,
-    Tombstone,
-    key_use,
-)
-from context_node.contexts.shard.context import (
-    Context,
-)
-from context_node.contexts.shard.hiding import Hiding
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.extents import held_ranges
-from context_node.contexts.window.ranges import merged
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import reported_extra
@@ -79,6 +37,48 @@ from context_node.service.preparation import (
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.state.api.errors import (
+    ContextNotFound,
+    VersionConflict,
+    accepted,
+)
+from context_node.state.api.patched_metadata import overlaid
+from context_node.state.api.requests import (
+    ChooseBranch,
+    MessageName,
+    PatchMetadata,
+    PutContext,
+    Usage,
+)
+from context_node.state.api.results import Rewritten
+from context_node.state.api.views import ContextView, StoredContext
+from context_node.state.apply.checks import (
+    check_active,
+    check_seq,
+    version_basis,
+    window_basis,
+)
+from context_node.state.apply.pins import check_may_pin
+from context_node.state.shard.audit import NO_ACTOR, Actor
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import (
+    KeyUse,
+    PatchMessageMetadata,
+    PatchMetadataCommand,
+    PinMessage,
+    Purge,
+    ReportUsage,
+    SwitchBranch,
+    Tombstone,
+    key_use,
+)
+from context_node.state.shard.context import (
+    Context,
+)
+from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.shard_state import not_found
+from context_node.state.window.extents import held_ranges
+from context_node.state.window.ranges import merged
 
 GENERATED_ID_BYTES = 30
 """Length of `random_id` and `derived_id`."""

@@ -35,24 +35,6 @@ from context_node.admission.scheduler import gather_all, in_thread, next_slice
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError
 from context_node.backup.file_objects import read_chunks
-from context_node.contexts.api.errors import (
-    ApiError,
-    ContextNotFound,
-    FileNotFound,
-    OutcomeUnknown,
-    Overloaded,
-    Unavailable,
-    accepted,
-)
-from context_node.contexts.apply.files import INTERRUPTED
-from context_node.contexts.shard.file_state import (
-    CHUNK_BYTES,
-    EndUpload,
-    StoreChunk,
-    chunk_count,
-    split_chunks,
-)
-from context_node.contexts.window.items import FileRef
 from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import (
@@ -66,6 +48,24 @@ from context_node.messages.file_stubs import (
 from context_node.replication.replica import Replica
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    FileNotFound,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+    accepted,
+)
+from context_node.state.apply.files import INTERRUPTED
+from context_node.state.shard.file_state import (
+    CHUNK_BYTES,
+    EndUpload,
+    StoreChunk,
+    chunk_count,
+    split_chunks,
+)
+from context_node.state.window.items import FileRef
 
 logger = logging.getLogger("contextstore.files")
 

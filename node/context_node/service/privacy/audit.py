@@ -6,12 +6,18 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from context_node.admission.scheduler import take_turn
-from context_node.contexts.api.errors import ApiError, accepted
-from context_node.contexts.shard.audit import AuditEvent, AuditFilter, NoteCall
 from context_node.replication.audit_log import log_event
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.routing import On, Operations, read, write
-from context_node.storage.state.audit import OWN, RESTORED, NumberedEvent, newest_first, read_events
+from context_node.state.api.errors import ApiError, accepted
+from context_node.state.shard.audit import AuditEvent, AuditFilter, NoteCall
+from context_node.storage.databases.audit import (
+    OWN,
+    RESTORED,
+    NumberedEvent,
+    newest_first,
+    read_events,
+)
 
 logger = logging.getLogger("contextstore.audit")
 

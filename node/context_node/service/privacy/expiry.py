@@ -15,17 +15,17 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.cluster.clock import ClusterClock
-from context_node.contexts.api.errors import ApiError, accepted
-from context_node.contexts.shard.audit import Actor
-from context_node.contexts.shard.commands import Purge, Rules
-from context_node.contexts.shard.context import read_meta
-from context_node.contexts.shard.retention import WATCH_MS, ForgetKeys, WatchRetention, retention_ms
 from context_node.replication.replica import Replica
 from context_node.replication.shard_directory import ShardDirectory
 from context_node.service.contexts.writes import purge_all
+from context_node.state.api.errors import ApiError, accepted
+from context_node.state.shard.audit import Actor
+from context_node.state.shard.commands import Purge, Rules
+from context_node.state.shard.context import read_meta
+from context_node.state.shard.retention import WATCH_MS, ForgetKeys, WatchRetention, retention_ms
+from context_node.storage.databases import expiry
+from context_node.storage.databases.rows import ContextRow
 from context_node.storage.errors import StorageError
-from context_node.storage.state import expiry
-from context_node.storage.state.rows import ContextRow
 
 ROUND_S = 2.0
 """Pause after a round over all shards that has left nothing to do."""

@@ -10,35 +10,6 @@ from typing import cast
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all
-from context_node.contexts.api.errors import (
-    ApiError,
-    ArchiveUnavailable,
-    ContextNotFound,
-    Overloaded,
-    accepted,
-)
-from context_node.contexts.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
-from context_node.contexts.api.results import Rewritten
-from context_node.contexts.api.views import ContextView
-from context_node.contexts.apply.checks import check_seq, model_basis
-from context_node.contexts.apply.erasures import (
-    ErasureScope,
-    redacted_window,
-    returning_ranges,
-    uncounted,
-)
-from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.changes import REWRITES_MAX, Changes
-from context_node.contexts.shard.commands import (
-    EraseMessage,
-    Recount,
-    StoredMessage,
-)
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.items import Item
 from context_node.replication.command_needs import AppliedRows
 from context_node.replication.copies import MachineCopy
 from context_node.replication.replica import Replica
@@ -49,6 +20,35 @@ from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.state.api.errors import (
+    ApiError,
+    ArchiveUnavailable,
+    ContextNotFound,
+    Overloaded,
+    accepted,
+)
+from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
+from context_node.state.api.results import Rewritten
+from context_node.state.api.views import ContextView
+from context_node.state.apply.checks import check_seq, model_basis
+from context_node.state.apply.erasures import (
+    ErasureScope,
+    redacted_window,
+    returning_ranges,
+    uncounted,
+)
+from context_node.state.shard.audit import NO_ACTOR, Actor
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.changes import REWRITES_MAX, Changes
+from context_node.state.shard.commands import (
+    EraseMessage,
+    Recount,
+    StoredMessage,
+)
+from context_node.state.shard.context import Context
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.shard_state import not_found
+from context_node.state.window.items import Item
 from context_node.storage.errors import StorageError
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0

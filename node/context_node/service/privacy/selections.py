@@ -11,18 +11,18 @@ from typing import NamedTuple
 import msgspec
 
 from context_node.admission.scheduler import gather_all, next_slice, take_turn
-from context_node.contexts.api.errors import ApiError, OutcomeUnknown, Unavailable
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.shard.audit import Actor
-from context_node.contexts.shard.context import read_meta
-from context_node.contexts.shard.index_terms import scalar_text
-from context_node.contexts.shard.list_filter import ListFilter
 from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.lookups import stored_replica
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
+from context_node.state.api.errors import ApiError, OutcomeUnknown, Unavailable
+from context_node.state.api.requests import ListContexts
+from context_node.state.shard.audit import Actor
+from context_node.state.shard.context import read_meta
+from context_node.state.shard.index_terms import scalar_text
+from context_node.state.shard.list_filter import ListFilter
 
 PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page."""

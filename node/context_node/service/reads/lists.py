@@ -17,17 +17,17 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, next_slice, reserve_memory
-from context_node.contexts.api.errors import ApiError, InvalidRequest
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.api.views import ContextPage, ContextView, Totals
-from context_node.contexts.shard.list_filter import (
-    ListFilter,
-    Position,
-)
 from context_node.replication.replica import Replica
 from context_node.service.lookups import context_view, describe_context
 from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, read
+from context_node.state.api.errors import ApiError, InvalidRequest
+from context_node.state.api.requests import ListContexts
+from context_node.state.api.views import ContextPage, ContextView, Totals
+from context_node.state.shard.list_filter import (
+    ListFilter,
+    Position,
+)
 from context_node.storage.errors import StorageError
 
 CURSOR_CHARS_MAX = 1024

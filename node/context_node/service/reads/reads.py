@@ -10,18 +10,18 @@ from functools import partial
 from itertools import accumulate
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
-from context_node.contexts.api.errors import ContextNotFound
-from context_node.contexts.api.requests import Shown
-from context_node.contexts.api.views import ContextView, Page
-from context_node.contexts.apply.checks import check_seq
-from context_node.contexts.shard.branches import Branch, Tree
-from context_node.contexts.shard.context import Context, ContextMeta
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.ranges import Range
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
+from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.requests import Shown
+from context_node.state.api.views import ContextView, Page
+from context_node.state.apply.checks import check_seq
+from context_node.state.shard.branches import Branch, Tree
+from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.shard_state import not_found
+from context_node.state.window.ranges import Range
 
 PAGE_BYTES_MAX = 8 << 20
 """Size of messages at which a page ends early. A page has at least one message."""

@@ -21,20 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
-from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
-from context_node.contexts.api.searches import Note, Notes
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import ShareContext
-from context_node.contexts.shard.context import Context
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.sharing import RecallScope, title_of
-from context_node.contexts.window.extents import Listed
-from context_node.contexts.window.notes import find_sentences, note_weight, words_in
-from context_node.contexts.window.ranges import merged
 from context_node.control.placement.shard_ids import shard_for
 from context_node.replication.replica import Replica
-from context_node.search import ranking
-from context_node.search.words import query_terms
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, pause
 from context_node.service.routing import On, Operations, read, write
@@ -47,6 +35,18 @@ from context_node.service.search.searches import (
     choose_contexts,
     joined_matches,
 )
+from context_node.state.api.errors import ApiError, ArchiveUnavailable
+from context_node.state.api.searches import Note, Notes
+from context_node.state.search import ranking
+from context_node.state.search.words import query_terms
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import ShareContext
+from context_node.state.shard.context import Context
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.sharing import RecallScope, title_of
+from context_node.state.window.extents import Listed
+from context_node.state.window.notes import find_sentences, note_weight, words_in
+from context_node.state.window.ranges import merged
 
 PROBE_S = 1.0
 

@@ -17,29 +17,9 @@ from msgspec.structs import replace
 
 from context_node import tokens
 from context_node.admission.scheduler import in_slices, next_slice
-from context_node.contexts.api.errors import ApiError, ArchiveUnavailable
-from context_node.contexts.api.requests import Append
-from context_node.contexts.api.searches import Recall, RecallResult, Skipped
-from context_node.contexts.apply.recalls import is_worth_a_block, question_position
-from context_node.contexts.compaction.plan import Plan, free_tokens
-from context_node.contexts.shard.branches import Branch, count_in, seqs_in
-from context_node.contexts.shard.commands import AppendMessages, Candidates, Shared
-from context_node.contexts.shard.context import BodyRow, Context
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.policies import recall_for
-from context_node.contexts.window.blocks import (
-    NOTES_OPENING,
-    OPENING,
-    Place,
-    Quote,
-)
-from context_node.contexts.window.extents import Listed, Recalled, held_ranges, shared_blocks
-from context_node.contexts.window.lists import list_tokens
-from context_node.contexts.window.ranges import merged
 from context_node.messages.texts import said_text
 from context_node.replication.command_needs import id_rows
 from context_node.replication.replica import Replica
-from context_node.search import ranking
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.search.other_contexts import Asking, OtherContexts, source_scores
@@ -47,6 +27,26 @@ from context_node.service.search.quotes import INLINE_BYTES_MAX, Quoter, Said, r
 from context_node.service.search.scopes import peers_of
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import SPARE_CANDIDATES
+from context_node.state.api.errors import ApiError, ArchiveUnavailable
+from context_node.state.api.requests import Append
+from context_node.state.api.searches import Recall, RecallResult, Skipped
+from context_node.state.apply.recalls import is_worth_a_block, question_position
+from context_node.state.compaction.plan import Plan, free_tokens
+from context_node.state.search import ranking
+from context_node.state.shard.branches import Branch, count_in, seqs_in
+from context_node.state.shard.commands import AppendMessages, Candidates, Shared
+from context_node.state.shard.context import BodyRow, Context
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.policies import recall_for
+from context_node.state.window.blocks import (
+    NOTES_OPENING,
+    OPENING,
+    Place,
+    Quote,
+)
+from context_node.state.window.extents import Listed, Recalled, held_ranges, shared_blocks
+from context_node.state.window.lists import list_tokens
+from context_node.state.window.ranges import merged
 
 logger = logging.getLogger("contextstore.recall")
 

@@ -6,12 +6,12 @@ key asks.
 
 import msgspec
 
-from context_node.contexts.api.requests import FORKED_FROM
-from context_node.contexts.api.searches import SearchContexts
-from context_node.contexts.shard.context import ACTIVE, Context, ContextMeta
-from context_node.contexts.shard.policies import Policy, recall_for
-from context_node.contexts.shard.sharing import RecallScope, scope_value
 from context_node.service.lookups import Tenants
+from context_node.state.api.requests import FORKED_FROM
+from context_node.state.api.searches import SearchContexts
+from context_node.state.shard.context import ACTIVE, Context, ContextMeta
+from context_node.state.shard.policies import Policy, recall_for
+from context_node.state.shard.sharing import RecallScope, scope_value
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):

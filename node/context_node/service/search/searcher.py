@@ -18,23 +18,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node._native import WordMatches
 from context_node.admission.scheduler import in_thread_if, next_slice
-from context_node.contexts.api.searches import Coverage
-from context_node.contexts.shard.branches import Branch, count_in
-from context_node.contexts.shard.context import (
+from context_node.replication.replica import Replica
+from context_node.service.lookups import pause, same_context
+from context_node.state.api.searches import Coverage
+from context_node.state.search import ranking
+from context_node.state.search.words import query_terms, term_share
+from context_node.state.shard.branches import Branch, count_in
+from context_node.state.shard.context import (
     SEQ_MASK,
     Context,
     ContextMeta,
     MessageRow,
     rowid,
 )
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.window.ranges import Range
-from context_node.replication.replica import Replica
-from context_node.search import ranking
-from context_node.search.words import query_terms, term_share
-from context_node.service.lookups import pause, same_context
-from context_node.storage.state.prepared_rows import words_of
-from context_node.storage.state.search_index import ROWS_PER_STEP
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.prepared_rows import words_of
+from context_node.storage.databases.search_index import ROWS_PER_STEP
 
 ROWS_PER_WORD_MAX: Final = 10_000
 """Of the messages with one word in one shard, only this many of the newest are ranked."""

@@ -18,36 +18,9 @@ from msgspec.structs import replace
 
 from context_node._native import hash_words
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
-from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
-from context_node.contexts.api.requests import ListContexts, Shown
-from context_node.contexts.api.searches import (
-    Coverage,
-    Hit,
-    Hits,
-    SearchContexts,
-    bare_hit,
-    least_coverage,
-)
-from context_node.contexts.shard.context import (
-    SEQ_BITS,
-    SEQ_MASK,
-    Context,
-    ContextMeta,
-    MessageRow,
-    read_meta,
-    rowid,
-)
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.list_filter import ListFilter, Position
-from context_node.contexts.shard.sharing import title_of
-from context_node.contexts.window.items import timestamp
-from context_node.contexts.window.ranges import Range
 from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.texts import message_text
 from context_node.replication.replica import Replica
-from context_node.search import ranking
-from context_node.search.snippets import CHUNK_CHARS, has_term, snippet
-from context_node.search.words import iter_stems, query_terms
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, find_context, pause, require_context, same_context
 from context_node.service.positions import find_positions
@@ -64,6 +37,33 @@ from context_node.service.search.searcher import (
     match_words,
     word_weights,
 )
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
+from context_node.state.api.requests import ListContexts, Shown
+from context_node.state.api.searches import (
+    Coverage,
+    Hit,
+    Hits,
+    SearchContexts,
+    bare_hit,
+    least_coverage,
+)
+from context_node.state.search import ranking
+from context_node.state.search.snippets import CHUNK_CHARS, has_term, snippet
+from context_node.state.search.words import iter_stems, query_terms
+from context_node.state.shard.context import (
+    SEQ_BITS,
+    SEQ_MASK,
+    Context,
+    ContextMeta,
+    MessageRow,
+    read_meta,
+    rowid,
+)
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.list_filter import ListFilter, Position
+from context_node.state.shard.sharing import title_of
+from context_node.state.window.items import timestamp
+from context_node.state.window.ranges import Range
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
 """Each shard searches its share of this many contexts, up to its own maximum: those with the newest

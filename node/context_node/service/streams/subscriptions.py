@@ -24,18 +24,18 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.streams import StreamMemory
-from context_node.contexts.api.errors import CursorAhead, Unavailable
-from context_node.contexts.api.views import Frame
-from context_node.contexts.shard.branches import count_in
-from context_node.contexts.shard.context import BodyRow, Context, ContextMeta
-from context_node.contexts.shard.erasures import erased_seqs
-from context_node.contexts.shard.open_messages import FOLLOWER_BYTES_MAX, FOLLOWERS_MAX
-from context_node.contexts.shard.shard_state import Event
-from context_node.contexts.window.items import info_decoder
 from context_node.messages.file_stubs import SIGN, may_have_files
 from context_node.messages.parts import encode_json
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader, hot_history, hot_rows, with_patches
+from context_node.state.api.errors import CursorAhead, Unavailable
+from context_node.state.api.views import Frame
+from context_node.state.shard.branches import count_in
+from context_node.state.shard.context import BodyRow, Context, ContextMeta
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.open_messages import FOLLOWER_BYTES_MAX, FOLLOWERS_MAX
+from context_node.state.shard.shard_state import Event
+from context_node.state.window.items import info_decoder
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 256 << 10

@@ -22,28 +22,6 @@ from context_node.backup.format import Restored
 from context_node.backup.pages import Origin
 from context_node.backup.resharding import cluster_id_in
 from context_node.backup.row_checks import check_policy
-from context_node.contexts.api.errors import (
-    ApiError,
-    FileNotFound,
-    Stale,
-    Unavailable,
-    Unprocessable,
-    accepted,
-)
-from context_node.contexts.apply.loads import check_can_restore, has_same_settings, is_restoring
-from context_node.contexts.apply.long_windows import LARGE_PREAMBLE_BYTES
-from context_node.contexts.shard.audit import Actor, AuditEvent, RestoreEvents
-from context_node.contexts.shard.clock_resets import SKEW_MS
-from context_node.contexts.shard.cluster_state import BackupRecord, NoteBackup
-from context_node.contexts.shard.commands import PolicyRecord, RestorePolicies
-from context_node.contexts.shard.loads import (
-    CANCELLED,
-    BeginRestore,
-    ClusterRestore,
-    EndRestore,
-    LoadPart,
-    ShardRestore,
-)
 from context_node.replication.replica import Replica
 from context_node.replication.shards import SYSTEM_SHARD
 from context_node.service.contexts.writes import Writes, purge_all
@@ -54,9 +32,31 @@ from context_node.service.policies import NamedPolicies, check_numbers, check_to
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
+from context_node.state.api.errors import (
+    ApiError,
+    FileNotFound,
+    Stale,
+    Unavailable,
+    Unprocessable,
+    accepted,
+)
+from context_node.state.apply.loads import check_can_restore, has_same_settings, is_restoring
+from context_node.state.apply.long_windows import LARGE_PREAMBLE_BYTES
+from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
+from context_node.state.shard.clock_resets import SKEW_MS
+from context_node.state.shard.cluster_state import BackupRecord, NoteBackup
+from context_node.state.shard.commands import PolicyRecord, RestorePolicies
+from context_node.state.shard.loads import (
+    CANCELLED,
+    BeginRestore,
+    ClusterRestore,
+    EndRestore,
+    LoadPart,
+    ShardRestore,
+)
+from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_node.storage.state.packing import pack
 
 PAUSE_FACTOR = 2.0
 """The pause after a page, as a multiple of the time that the page took."""

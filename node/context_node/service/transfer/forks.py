@@ -19,43 +19,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import room_bytes
 from context_node.backup.copies import ContextCopy, chunks, meta_upto, new_window
 from context_node.backup.row_checks import message_id
-from context_node.contexts.api.errors import (
-    ApiError,
-    ContextExists,
-    ContextNotFound,
-    FileNotFound,
-    OutcomeUnknown,
-    Stale,
-    StorageLimitExceeded,
-    TooLarge,
-)
-from context_node.contexts.api.patched_metadata import PatchedRow
-from context_node.contexts.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
-from context_node.contexts.api.views import ContextView
-from context_node.contexts.apply.checks import check_basis, check_seq, model_basis
-from context_node.contexts.apply.loads import INTERRUPTED, exists
-from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.changes import Found
-from context_node.contexts.shard.commands import KeyUse, StoredMessage, key_use
-from context_node.contexts.shard.context import (
-    ACTIVE,
-    Context,
-    ContextMeta,
-    CopiedMessage,
-    KeyRange,
-    SideRows,
-    context_size_bytes,
-)
-from context_node.contexts.shard.erasures import omitted
-from context_node.contexts.shard.file_state import Upload
-from context_node.contexts.shard.loads import Completion, LoadPart, RowBatch
-from context_node.contexts.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.shard.sharing import Sharing
-from context_node.contexts.window.extents import Extent, WithBody, without_shared
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
-from context_node.contexts.window.ranges import without
 from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.parts import encode_json
 from context_node.messages.rewrites import Rewrite, with_rewrite
@@ -69,6 +32,43 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
+from context_node.state.api.errors import (
+    ApiError,
+    ContextExists,
+    ContextNotFound,
+    FileNotFound,
+    OutcomeUnknown,
+    Stale,
+    StorageLimitExceeded,
+    TooLarge,
+)
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
+from context_node.state.api.views import ContextView
+from context_node.state.apply.checks import check_basis, check_seq, model_basis
+from context_node.state.apply.loads import INTERRUPTED, exists
+from context_node.state.compaction.explanations import first_change
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.changes import Found
+from context_node.state.shard.commands import KeyUse, StoredMessage, key_use
+from context_node.state.shard.context import (
+    ACTIVE,
+    Context,
+    ContextMeta,
+    CopiedMessage,
+    KeyRange,
+    SideRows,
+    context_size_bytes,
+)
+from context_node.state.shard.erasures import omitted
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.loads import Completion, LoadPart, RowBatch
+from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
+from context_node.state.shard.shard_state import not_found
+from context_node.state.shard.sharing import Sharing
+from context_node.state.window.extents import Extent, WithBody, without_shared
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
+from context_node.state.window.ranges import without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500

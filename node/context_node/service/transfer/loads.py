@@ -31,14 +31,19 @@ from context_node.backup.row_checks import (
     parse_record,
     read_message,
 )
-from context_node.contexts.api.errors import Stale, Unprocessable, accepted
-from context_node.contexts.api.views import ContextView
-from context_node.contexts.apply.loads import INTERRUPTED, exists, waiting_load
-from context_node.contexts.shard.audit import NO_ACTOR, Actor
-from context_node.contexts.shard.commands import FinishLoad, KeyUse
-from context_node.contexts.shard.context import SEQ_MASK, Config, ContextMeta, WindowRecord
-from context_node.contexts.shard.file_state import CHUNK_BYTES, Upload, chunk_count
-from context_node.contexts.shard.loads import (
+from context_node.control.placement.shard_ids import shard_for
+from context_node.replication.replica import Replica
+from context_node.service.lookups import find_view, stored_replica
+from context_node.service.preparation import count_policy, count_preamble
+from context_node.service.routing import On, Operations, write
+from context_node.state.api.errors import Stale, Unprocessable, accepted
+from context_node.state.api.views import ContextView
+from context_node.state.apply.loads import INTERRUPTED, exists, waiting_load
+from context_node.state.shard.audit import NO_ACTOR, Actor
+from context_node.state.shard.commands import FinishLoad, KeyUse
+from context_node.state.shard.context import SEQ_MASK, Config, ContextMeta, WindowRecord
+from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
+from context_node.state.shard.loads import (
     PART_MESSAGES_BYTES_MAX,
     Completion,
     ContextEnd,
@@ -46,18 +51,13 @@ from context_node.contexts.shard.loads import (
     LoadRows,
     RowBatch,
 )
-from context_node.contexts.shard.message_ids import is_id_digest
-from context_node.contexts.window.extents import BodyWithInfo, Edited, Unchanged
-from context_node.contexts.window.items import info_decoder
-from context_node.contexts.window.preambles import NO_PREAMBLE, Preamble
-from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.replica import Replica
-from context_node.service.lookups import find_view, stored_replica
-from context_node.service.preparation import count_policy, count_preamble
-from context_node.service.routing import On, Operations, write
-from context_node.storage.state.packing import unpack, unpacked_bytes
-from context_node.storage.state.rows import decode_result
-from context_node.storage.state.state_store import NAME_BYTES, name_hash
+from context_node.state.shard.message_ids import is_id_digest
+from context_node.state.window.extents import BodyWithInfo, Edited, Unchanged
+from context_node.state.window.items import info_decoder
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble
+from context_node.storage.databases.packing import unpack, unpacked_bytes
+from context_node.storage.databases.rows import decode_result
+from context_node.storage.databases.state_store import NAME_BYTES, name_hash
 
 MESSAGE_BYTES_MAX = 64 << 20
 """Maximum size of a message after decompression."""

@@ -17,31 +17,31 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
-from context_node.contexts.api.errors import ArchiveUnavailable, ContextNotFound
-from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
-from context_node.contexts.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
-from context_node.contexts.apply.recounts import recounted_items
-from context_node.contexts.apply.rewrites import restored_item
-from context_node.contexts.apply.switches import pinned_seqs, told_ranges, whole_messages
-from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.compaction.fitting import Fitting
-from context_node.contexts.compaction.limits import limits_of
-from context_node.contexts.compaction.plan import WINDOW_BYTES_MAX, Plan
-from context_node.contexts.shard.branches import Branch, seqs_in
-from context_node.contexts.shard.commands import FoundCall, NewHead, Recount, StoredMessage
-from context_node.contexts.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
-from context_node.contexts.window.extents import Extent, held_ranges, restore_items, to_extents
-from context_node.contexts.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
-from context_node.contexts.window.preambles import Preamble
-from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.units import opens_call
-from context_node.contexts.window.window import Window
 from context_node.messages.parts import RESULT
 from context_node.replication.replica import Replica
 from context_node.service.history import ROWS_PER_QUERY, HistoryReader
 from context_node.service.preparation import tools_in_force
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.refills import Wanted
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
+from context_node.state.apply.erasures import RETURNING_BYTES_MAX
+from context_node.state.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
+from context_node.state.apply.recounts import recounted_items
+from context_node.state.apply.rewrites import restored_item
+from context_node.state.apply.switches import pinned_seqs, told_ranges, whole_messages
+from context_node.state.compaction.explanations import first_change
+from context_node.state.compaction.fitting import Fitting
+from context_node.state.compaction.limits import limits_of
+from context_node.state.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_node.state.shard.branches import Branch, seqs_in
+from context_node.state.shard.commands import FoundCall, NewHead, Recount, StoredMessage
+from context_node.state.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
+from context_node.state.window.extents import Extent, held_ranges, restore_items, to_extents
+from context_node.state.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
+from context_node.state.window.preambles import Preamble
+from context_node.state.window.ranges import Range, merged, without
+from context_node.state.window.units import opens_call
+from context_node.state.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
 """Size of the messages on each side of a message at which the search for its unit ends."""

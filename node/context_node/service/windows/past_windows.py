@@ -12,48 +12,6 @@ from itertools import count
 from typing import NamedTuple
 
 from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
-from context_node.contexts.api.errors import VersionConflict, VersionGone
-from context_node.contexts.compaction.explanations import first_change
-from context_node.contexts.compaction.limits import Limits
-from context_node.contexts.compaction.plan import Plan, share
-from context_node.contexts.shard.branches import Branch, seqs_in
-from context_node.contexts.shard.commands import Rules, StoredMessage
-from context_node.contexts.shard.context import Context, ContextMeta
-from context_node.contexts.shard.hiding import may_reveal, spans, without_derived
-from context_node.contexts.shard.past_windows import (
-    PastWindow,
-    RewriteRecord,
-    needed_versions,
-    past_window,
-    read_rewrite,
-    whole_extents,
-)
-from context_node.contexts.shard.shard_state import not_found
-from context_node.contexts.window.extents import (
-    Edited,
-    Extent,
-    Summary,
-    Unchanged,
-    held_ranges,
-    restore_items,
-    to_extents,
-)
-from context_node.contexts.window.items import (
-    SUMMARY,
-    are_alone,
-    info_decoder,
-    live_item,
-    recent_info,
-)
-from context_node.contexts.window.ranges import Range, merged, without
-from context_node.contexts.window.tombstones import (
-    mark_erased_results,
-    with_returned,
-    with_revision,
-    without_messages,
-    without_tombstones,
-)
-from context_node.contexts.window.window import Window
 from context_node.messages.rewrites import Rewrite
 from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
@@ -65,6 +23,48 @@ from context_node.service.windows.refills import (
     replacements_since,
     without_replaced_entries,
 )
+from context_node.state.api.errors import VersionConflict, VersionGone
+from context_node.state.compaction.explanations import first_change
+from context_node.state.compaction.limits import Limits
+from context_node.state.compaction.plan import Plan, share
+from context_node.state.shard.branches import Branch, seqs_in
+from context_node.state.shard.commands import Rules, StoredMessage
+from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.hiding import may_reveal, spans, without_derived
+from context_node.state.shard.past_windows import (
+    PastWindow,
+    RewriteRecord,
+    needed_versions,
+    past_window,
+    read_rewrite,
+    whole_extents,
+)
+from context_node.state.shard.shard_state import not_found
+from context_node.state.window.extents import (
+    Edited,
+    Extent,
+    Summary,
+    Unchanged,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
+from context_node.state.window.items import (
+    SUMMARY,
+    are_alone,
+    info_decoder,
+    live_item,
+    recent_info,
+)
+from context_node.state.window.ranges import Range, merged, without
+from context_node.state.window.tombstones import (
+    mark_erased_results,
+    with_returned,
+    with_revision,
+    without_messages,
+    without_tombstones,
+)
+from context_node.state.window.window import Window
 
 MESSAGES_PER_READ = 16
 PROMPT_MESSAGES_PER_READ = 4

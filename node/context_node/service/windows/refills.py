@@ -12,15 +12,15 @@ from itertools import groupby
 from typing import NamedTuple
 
 from context_node.admission.scheduler import next_slice
-from context_node.contexts.apply.erasures import RETURNING_BYTES_MAX
-from context_node.contexts.compaction.limits import Limits
-from context_node.contexts.compaction.plan import Plan
-from context_node.contexts.shard.branches import Branch
-from context_node.contexts.shard.commands import StoredMessage
-from context_node.contexts.shard.past_windows import RewriteRecord
-from context_node.contexts.window.extents import Extent, Listed, Summary, held_ranges
-from context_node.contexts.window.items import stored_tokens
-from context_node.contexts.window.ranges import Range, without
+from context_node.state.apply.erasures import RETURNING_BYTES_MAX
+from context_node.state.compaction.limits import Limits
+from context_node.state.compaction.plan import Plan
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.commands import StoredMessage
+from context_node.state.shard.past_windows import RewriteRecord
+from context_node.state.window.extents import Extent, Listed, Summary, held_ranges
+from context_node.state.window.items import stored_tokens
+from context_node.state.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
 """A refill looks for an earlier window among the newest messages that cost this many budgets, and

@@ -34,14 +34,14 @@ import zstandard
 
 from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
-from context_node.contexts.api.views import WindowMetadata
-from context_node.contexts.render import preamble_settings, render_window
-from context_node.contexts.shard.context import Epoch
-from context_node.contexts.window.items import Item
-from context_node.contexts.window.preambles import Preamble
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
+from context_node.state.api.views import WindowMetadata
+from context_node.state.render import preamble_settings, render_window
+from context_node.state.shard.context import Epoch
+from context_node.state.window.items import Item
+from context_node.state.window.preambles import Preamble
 from context_node.tokens.counting import may_block
 from context_node.tokens.media import measure
 

@@ -15,21 +15,21 @@ from dataclasses import dataclass
 from itertools import islice
 
 from context_node.admission.scheduler import gather_all, next_slice
-from context_node.contexts.api.errors import ApiError, ContextNotFound, OutcomeUnknown, accepted
-from context_node.contexts.api.requests import ListContexts
-from context_node.contexts.shard.commands import (
-    BeginWithdrawal,
-    EndWithdrawals,
-    WithdrawQuotes,
-)
-from context_node.contexts.shard.context import Context, read_record
-from context_node.contexts.shard.list_filter import ListFilter
-from context_node.contexts.shard.sharing import RecallScope, Withdrawal
-from context_node.contexts.window.extents import Extent, shared_blocks
 from context_node.replication.replica import Replica
 from context_node.service.lookups import Tenants, require_context
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, write
+from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown, accepted
+from context_node.state.api.requests import ListContexts
+from context_node.state.shard.commands import (
+    BeginWithdrawal,
+    EndWithdrawals,
+    WithdrawQuotes,
+)
+from context_node.state.shard.context import Context, read_record
+from context_node.state.shard.list_filter import ListFilter
+from context_node.state.shard.sharing import RecallScope, Withdrawal
+from context_node.state.window.extents import Extent, shared_blocks
 from context_node.storage.errors import StorageError
 
 FINISH_S = 2.0

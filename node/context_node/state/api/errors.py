@@ -1,0 +1,198 @@
+"""The expected errors of the state machine and of the services around it.
+
+An error has a stable code, a sentence that says what to do, and details.
+`http/responses.py` maps each code to an HTTP status.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from context_node.state.api.results import CommandResult, ErrorResult
+
+
+class ApiError(Exception):
+    """An expected error. `code` is stable, in snake_case; `message` says what to do; `details`
+    can be encoded as JSON."""
+
+    code = "refused"
+
+    def __init__(self, message: str, **details: Any) -> None:
+        super().__init__(message)
+        self.message = message
+        self.details: Mapping[str, Any] = details
+
+
+class InvalidRequest(ApiError):
+    """A field has an invalid value. `details["field"]` is its path."""
+
+    code = "invalid_request"
+
+
+class Unprocessable(ApiError):
+    """The request is well-formed but impossible for this context."""
+
+    code = "unprocessable"
+
+
+class InvalidPolicy(ApiError):
+    """A policy has an unknown strategy, or an unknown or invalid config field."""
+
+    code = "invalid_policy"
+
+
+class ContextNotFound(ApiError):
+    """There is no context with this id."""
+
+    code = "context_not_found"
+
+
+class MessageNotFound(ApiError):
+    """The context has no message with this seq or id."""
+
+    code = "message_not_found"
+
+
+class FileNotFound(ApiError):
+    """No message of the context has a file with this digest."""
+
+    code = "file_not_found"
+
+
+class PolicyNotFound(ApiError):
+    """There is no named policy with this name."""
+
+    code = "policy_not_found"
+
+
+class ContextTombstoned(ApiError):
+    """The context is deleted: readable, but closed to writes until a PUT revives it."""
+
+    code = "context_tombstoned"
+
+
+class VersionConflict(ApiError):
+    """`if_version`, `if_seq` or the check of a range failed. `details` holds the current `version`
+    and `last_seq`."""
+
+    code = "version_conflict"
+
+
+class SettingsNeeded(ApiError):
+    """The call names its settings by a hash, and the context has others. Nothing was done."""
+
+    code = "settings_needed"
+
+
+class VersionGone(ApiError):
+    """The window at this version is not known. After a restore, `details["oldest_version"]` is the
+    oldest known one."""
+
+    code = "version_gone"
+
+
+class ContextExists(ApiError):
+    """A fork or a restored context cannot have the id of an existing context."""
+
+    code = "context_exists"
+
+
+class IdempotencyConflict(ApiError):
+    """The key or message id was used before with different content."""
+
+    code = "idempotency_conflict"
+
+
+class PolicyDeleted(ApiError):
+    """The named policy is deleted. Contexts that use it keep it; new references are refused."""
+
+    code = "policy_deleted"
+
+
+class CursorAhead(ApiError):
+    """A stream cursor is beyond the newest seq."""
+
+    code = "cursor_ahead"
+
+
+class TooLarge(ApiError):
+    """A body, batch, message, id or metadata exceeds its limit."""
+
+    code = "too_large"
+
+
+class Overloaded(ApiError):
+    """A queue is full; nothing was done. `details["retry_after_s"]` is the delay before a retry."""
+
+    code = "overloaded"
+
+
+class RateLimited(ApiError):
+    """The API key has exceeded its rate, or it or a ticket has too many streams; nothing was done.
+    `details["retry_after_s"]` is the delay before a retry."""
+
+    code = "rate_limited"
+
+
+class StorageLimitExceeded(ApiError):
+    """The write does not fit into the storage limit of the API key; nothing was written. A retry
+    helps only after a purge."""
+
+    code = "storage_limit_exceeded"
+
+
+class Unavailable(ApiError):
+    """The node cannot serve the request now (starting, draining, storage failed). Nothing was
+    done."""
+
+    code = "unavailable"
+
+
+class ArchiveUnavailable(ApiError):
+    """Part of the history is only in the archive, which cannot be read now. Other requests work."""
+
+    code = "archive_unavailable"
+
+
+class OutcomeUnknown(ApiError):
+    """The write may or may not have been applied. A retry with the same idempotency key is safe and
+    returns the outcome."""
+
+    code = "outcome_unknown"
+
+
+BY_CODE: Mapping[str, type[ApiError]] = {kind.code: kind for kind in ApiError.__subclasses__()}
+"""The errors that a client can get, by code."""
+
+
+class Stale(Unavailable):
+    """The command was prepared for an earlier state of its context, and has changed nothing. The
+    leader prepares it again; where it does not, a client sees `Unavailable`. `details["calls"]` may
+    name tool calls that the command must bring back to the window."""
+
+
+_STALE = "stale"
+"""The code of `Stale` in the result of a command, and between nodes."""
+
+BY_RESULT_CODE: Mapping[str, type[ApiError]] = {**BY_CODE, _STALE: Stale}
+
+
+def to_result(error: ApiError) -> ErrorResult:
+    """Convert an error to a result, so that applying a command never raises."""
+    code = _STALE if type(error) is Stale else error.code
+    return ErrorResult(code, error.message, dict(error.details))
+
+
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Call this when an error has become a response. Its frames hold the request's body, often in
+    a cycle with the error, and the garbage collector runs seldom."""
+    while error is not None:
+        error.__traceback__, error = None, error.__context__
+
+
+def accepted(result: CommandResult) -> CommandResult:
+    """Return `result`. If it is an error, raise it as the matching `ApiError` instead."""
+    if type(result) is ErrorResult:
+        error = BY_RESULT_CODE.get(result.code, ApiError)(result.message)
+        error.details = result.details
+        raise error
+    return result

@@ -1,0 +1,138 @@
+"""The requests and results of searches, the settings of recall, and what an append reports."""
+
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Literal, get_args
+
+import msgspec
+
+from context_node.state.api.fields import Count, Seq, Timestamp
+
+Coverage = Literal["off", "complete", "partial", "unavailable"]
+"""How vectors took part in a search: the node has no model; all sealed messages were compared; some
+were not; or the model failed or was late, so that only keywords counted."""
+
+
+def least_coverage(parts: Iterable[Coverage]) -> Coverage:
+    """That of a search with these parts."""
+    return max(parts, key=get_args(Coverage).index, default="off")
+
+
+class SearchContexts(msgspec.Struct, frozen=True):
+    """A search in the active branches of the active contexts that a list with this `prefix` and
+    `metadata` has. `limit` and `per_context` are in [1, 100]."""
+
+    text: str
+    prefix: str = ""
+    metadata: Mapping[str, str] = {}
+    limit: int = 20
+    per_context: int = 3
+
+
+class Hit(msgspec.Struct, frozen=True):
+    """A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
+    the message, and it cannot be read now."""
+
+    context_id: str
+    seq: Count
+    """0 if the context's title matches. The role is then `title`."""
+    score: float
+    """Higher is better. Only for this one response."""
+    role: str | None
+    snippet: str | None
+    """Plain text; escape it for HTML."""
+    highlights: list[tuple[Count, Count]]
+    """The matches in `snippet`, as [start, end) in Unicode code points."""
+    inserted_at: Timestamp | None
+
+
+def bare_hit(context_id: str, seq: int, score: float) -> Hit:
+    """A hit whose message has not been read."""
+    return Hit(context_id, seq, score, role=None, snippet=None, highlights=[], inserted_at=None)
+
+
+class Hits(msgspec.Struct, frozen=True):
+    """The results, the best first. `complete` is false if some messages were not searched: there
+    are too many contexts, or the index is still being built."""
+
+    results: list[Hit]
+    complete: bool
+    embeddings: Coverage
+    """Whether meanings were compared too. `partial`: not those of all messages. `unavailable`: the
+    model failed or was late."""
+
+
+class Note(msgspec.Struct, frozen=True):
+    """The best sentences of a user's message, word for word."""
+
+    context_id: str
+    seq: Seq
+    text: str
+
+
+class Notes(msgspec.Struct, frozen=True):
+    """The oldest first. `complete` is false if a shard was slow or unavailable."""
+
+    notes: list[Note]
+    complete: bool
+
+
+When = Literal["asked", "auto", "always"]
+
+Skipped = Literal[
+    "not_needed",
+    "no_match",
+    "no_room",
+    "timeout",
+    "archive_unavailable",
+    "search_off",
+    "search_failed",
+]
+"""Why a question has no block. `not_needed`: the window has all messages, or with `auto` a match
+that is good enough. `no_match`: no message outside the window matches. `no_room`: the messages that
+must stay leave none. With the others the search gave no result."""
+
+TOKENS_MAX = 32_000
+"""Maximum of `Recall.tokens`. The record of a context has the blocks of its window."""
+NOTES_TOKENS_MAX = 8_000
+
+
+class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Brings back messages that have left the window, as a block of at most `tokens` before a
+    user's message. `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`,
+    the default: if the best match outside the window scores more than `ratio` times as much as
+    the best one in it. By default `tokens` follows the budget, and `ratio` is 1.5, or 1 from a
+    budget of 8,000 on.
+
+    With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
+    have the same value there. With `notes_tokens`, the first question also gets that user's best
+    sentences from those contexts. A context with the metadata `"memory": false` stays out."""
+
+    when: When | None = None
+    tokens: Annotated[int, msgspec.Meta(ge=64, le=TOKENS_MAX)] | None = None
+    ratio: Annotated[float, msgspec.Meta(ge=0, le=100)] | None = None
+    scope: Annotated[str, msgspec.Meta(min_length=1, max_length=128)] | None = None
+    notes_tokens: Annotated[int, msgspec.Meta(ge=64, le=NOTES_TOKENS_MAX)] | None = None
+
+    def __post_init__(self) -> None:
+        if self.notes_tokens and not self.scope:
+            raise ValueError('notes_tokens needs a scope, such as "scope": "user"')
+
+
+class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The messages that were recalled for the question, and the size of their block. If there is
+    none, `skipped` says why. Only for a key with the scope `read`."""
+
+    seqs: tuple[Seq, ...]
+    tokens: Count
+    skipped: Skipped | msgspec.UnsetType = msgspec.UNSET
+    embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
+    """As in a search, on a node with a model."""
+    other_contexts: tuple[str, ...] = ()
+    """The ids of the other contexts from which the question got quotes or notes."""
+    partial: bool = False
+    """Whether some of the scope was not searched, because a shard was slow or unavailable."""
+
+
+def skipped(reason: Skipped) -> RecallResult:
+    """The result for a question without a block."""
+    return RecallResult((), 0, reason)

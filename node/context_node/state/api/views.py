@@ -1,0 +1,319 @@
+"""Results of reads: contexts, policies, windows, pages of a history, and frames of a stream.
+
+Most are also the bodies of HTTP responses, so their docstrings are descriptions in the OpenAPI
+document. A field that is `UNSET` is absent from the JSON.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal, NamedTuple
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from context_node.messages.rewrites import Rewrite
+from context_node.state.api.fields import (
+    ANY_WINDOW,
+    Budget,
+    Count,
+    Instructions,
+    JsonObject,
+    Ranges,
+    Retention,
+    Seq,
+    Timestamp,
+    Tools,
+    Version,
+)
+from context_node.state.api.searches import Recall
+
+
+def shown_setting(json: bytes) -> Any:
+    """Stored instructions or tools as a member of a view."""
+    return msgspec.json.decode(json) if json else UNSET
+
+
+class UsageSum(msgspec.Struct, frozen=True):
+    """Tokens as providers counted them. `input_tokens` includes those of the cache, and
+    `output_tokens` includes the reasoning."""
+
+    input_tokens: Count
+    output_tokens: Count
+    cache_read_tokens: Count
+    cache_write_tokens: Count
+    reasoning_tokens: Count
+
+
+class PolicyView(msgspec.Struct, frozen=True):
+    """The policy of a context."""
+
+    strategy: str | UnsetType = UNSET
+    config: JsonObject | UnsetType = UNSET
+    ref: str | UnsetType = UNSET
+    generation: int | UnsetType = UNSET
+    deleted: bool | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
+
+
+class CompactionView(msgspec.Struct, frozen=True):
+    """The newest run of a `summarize` or `webhook` policy. A `running` one ends at `until`.
+    `failures` counts those since the last success; until `retry_at` no run begins."""
+
+    state: Literal["running", "done", "failed"]
+    covers: list[Seq]
+    failures: Count
+    until: Timestamp | UnsetType = UNSET
+    last_error: str | UnsetType = UNSET
+    retry_at: Timestamp | UnsetType = UNSET
+
+
+class ContextView(msgspec.Struct, frozen=True):
+    """A context. `used_tokens` is the size of its window, counted by `tokenizer`, with the
+    `instructions_tokens` and `tools_tokens` of its own settings or its policy's. Only GET, PUT and
+    creation of one context return its own `instructions` and `tools`. Without the scope `read`
+    these are absent, `metadata` is empty, and `preview` is null. `preview` is the start of the
+    first user message with text. `last_message_at` is null without messages. The other settings
+    are those of the last call, for which the window is made."""
+
+    id: str
+    status: Literal["active", "tombstoned"]
+    token_budget: int
+    trigger_ratio: float
+    target_ratio: float
+    policy: PolicyView
+    tokenizer: str
+    metadata: JsonObject
+    version: int
+    revision: int
+    incarnation: str
+    last_seq: Count
+    head_seq: Annotated[int, Meta(ge=0)]
+    """The last message of the active branch."""
+    archived_seq: Count
+    used_tokens: Count
+    created_at: Timestamp
+    updated_at: Timestamp
+    tombstoned_at: Timestamp | None
+    usage: dict[str, UsageSum]
+    """By model, the sum of the `usage` of its messages on all branches."""
+    last_message_at: Timestamp | None
+    preview: str | None
+    own_settings: JsonObject
+    """What applies where a call gives no setting. A budget or a tokenizer that follows the model is
+    absent."""
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    compaction: CompactionView | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    expires_at: Timestamp | UnsetType = UNSET
+    cleared_seq: Count | UnsetType = UNSET
+    """The last message that is cleared."""
+
+
+class StoredContext(NamedTuple):
+    """A context after a write, and whether that write created it."""
+
+    is_created: bool
+    view: ContextView
+
+
+class ContextPage(NamedTuple):
+    """A page of the list of contexts. `next_cursor` starts the next page; None at the end."""
+
+    views: list[ContextView]
+    next_cursor: str | None
+
+
+class NamedPolicyView(msgspec.Struct, frozen=True):
+    """A named policy. `generation` increases by one with each change. Without the scope `admin`,
+    the parts of `config` that can hold credentials are `[redacted]`."""
+
+    name: str
+    generation: int
+    strategy: str
+    config: JsonObject
+    token_budget: int | None
+    trigger_ratio: float | None
+    target_ratio: float | None
+    tokenizer: str | None
+    default: bool
+    created_at: Timestamp
+    updated_at: Timestamp
+    instructions: Instructions | UnsetType = UNSET
+    tools: Tools | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    recall: Recall | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """Messages of a history as JSON, in the requested order. `next_seq` starts the next page; None
+    at the end."""
+
+    messages: Sequence[bytes]
+    last_seq: int
+    next_seq: int | None
+    head_seq: int
+    previous: int | None
+    """The oldest seq of the page, if there are older messages."""
+    next: int | None
+    """The newest seq of the page, if there are newer messages."""
+    siblings: dict[int, list[int]]
+    """See `Tree.siblings`."""
+
+
+class Segment(msgspec.Struct, frozen=True):
+    """A range of the history: `live` in the window, replaced by a `summary`, or a `gap`."""
+
+    type: Literal["live", "summary", "gap"]
+    from_seq: Seq
+    to_seq: Seq
+
+
+State = Literal[
+    "here",
+    "shortened",
+    "cleared",
+    "partial",
+    "recalled",
+    "summarized",
+    "skipped",
+    "evicted",
+    "replaced",
+    "blank",
+    "unknown",
+    "other_branch",
+    "hidden",
+]
+"""`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
+result, long arguments or media) and `partial` (without some of its parts) are in the window. A
+block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
+`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
+`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
+active branch does not have those in `other_branch`, and a user has taken out the `hidden` ones."""
+
+
+class Explained(msgspec.Struct, frozen=True):
+    """What became of a range of messages. `version` is that of the rewrite which led to this state,
+    `reason` the limit that the window exceeded, or the kind of the request. A `recalled` message
+    is quoted in the block before the message `question_seq`. The window's list has the
+    `identifiers` and `notes` of these messages. Compression has saved `saved_tokens` in them."""
+
+    from_seq: Seq
+    to_seq: Seq
+    state: State
+    version: Version | UnsetType = UNSET
+    reason: str | UnsetType = UNSET
+    question_seq: Seq | UnsetType = UNSET
+    identifiers: list[str] | UnsetType = UNSET
+    notes: list[str] | UnsetType = UNSET
+    saved_tokens: Count | UnsetType = UNSET
+
+
+class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
+    """The properties of a window in every format."""
+
+    version: Version
+    last_seq: Count
+    head_seq: Count
+    token_budget: Budget
+    used_tokens: Count
+    tokenizer: str
+    token_count: Count
+    needs_compaction: bool
+    over_budget: bool
+    segments: list[Segment]
+    prefix_hash: str
+    stable_through_seq: Count
+    rewritten_version: Annotated[int, Meta(ge=0)]
+    """`version` after the last rewrite; 0 if there was none."""
+    rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
+    """Where rewrites have changed the window: [first seq, last seq, version]. The model wrote these
+    messages for another beginning."""
+    over_budget_reason: str | UnsetType | None = UNSET
+    forced: bool | UnsetType = UNSET
+    model: str | UnsetType = UNSET
+    model_family: str | UnsetType = UNSET
+    model_known: bool | UnsetType = UNSET
+    warnings: list[str] | UnsetType = UNSET
+    explanation: list[Explained] | UnsetType = UNSET
+    instructions_tokens: Count | UnsetType = UNSET
+    tools_tokens: Count | UnsetType = UNSET
+    base: str | UnsetType = UNSET
+    """Only in a patch: the name of the patched window."""
+    keep: dict[str, int | bool] | UnsetType = UNSET
+    """Only in a patch: the members to take from the window that you have. With a number, that many
+    first elements come before those in the patch. With `true`, the whole member is unchanged and
+    not sent."""
+
+
+class WindowJson(msgspec.Struct, frozen=True, array_like=True):
+    """A window or a patch, with the window's ETag."""
+
+    pieces: list[bytes] | None
+    """The JSON, not joined because it may be large. None if the caller has this ETag."""
+    etag: str
+    version: int
+    file_keys: frozenset[str] = frozenset()
+    """The keys of the stubs in `pieces`; see `file_stubs`."""
+
+    @property
+    def body(self) -> bytes | None:
+        """The JSON in one piece."""
+        return None if self.pieces is None else b"".join(self.pieces)
+
+
+class TrialResult(msgspec.Struct, frozen=True):
+    """What settings do to a conversation: the size of its last window, and the messages that this
+    window does not have."""
+
+    used_tokens: Count
+    over_budget: bool
+    leaves: Ranges
+    summarized: list[tuple[int, int]]
+    """Those of `leaves` that a summary or another replacement stands for."""
+    rewrites: Annotated[int, Meta(ge=0)]
+    """How often the window changed before its end."""
+    stable_share: Annotated[float, Meta(ge=0, le=1)]
+    """The share of the tokens sent to the model that a prompt cache has from the call before."""
+    window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
+
+
+class PolicyPreview(msgspec.Struct, frozen=True):
+    """A conversation replayed under its present settings (`before`) and under the new ones. Of a
+    very long conversation only the newest messages are replayed, from `from_seq` on."""
+
+    from_seq: Seq
+    last_seq: Count
+    before: TrialResult
+    after: TrialResult
+
+
+@dataclass(frozen=True, slots=True)
+class Frame:
+    """A frame of a stream. `event` is message, delta, branch, context, compaction, tombstoned,
+    purged or gap; `seq` is set for the first three; `data` is JSON."""
+
+    event: str
+    seq: int | None
+    data: bytes
+
+
+class Totals(msgspec.Struct, frozen=True, gc=False):
+    """How much some contexts hold. Deleted contexts count until they are purged."""
+
+    contexts: int = 0
+    messages: int = 0
+    bytes: int = 0
+    """The sum of `context_size_bytes`."""
+
+    def __add__(self, other: "Totals") -> "Totals":
+        return Totals(
+            self.contexts + other.contexts, self.messages + other.messages, self.bytes + other.bytes
+        )

@@ -1,0 +1,676 @@
+"""Appends messages to the history and the window, and compacts the window if necessary.
+
+A message may grow: an append with its id replaces it while it is open (`open_messages`). A message
+is open while it has an unfinished UI part, or if it was appended with `open`. Where it ends the
+window, that costs as little as an append. Elsewhere in the window it is a rewrite.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import msgspec
+
+from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
+from context_node.messages.rewrites import is_overtaken
+from context_node.messages.texts import said_text
+from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.results import Appended
+from context_node.state.api.usage import add_usage
+from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.checks import (
+    check_active,
+    check_floor,
+    check_guards,
+    check_messages_to_append,
+    conflict,
+    model_basis,
+)
+from context_node.state.apply.files import add_files, check_files, drop_files
+from context_node.state.apply.late_answers import later_question
+from context_node.state.apply.pins import with_unit
+from context_node.state.apply.recalls import compact_with_recall, question_position
+from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
+from context_node.state.apply.withdrawals import check_not_withdrawn
+from context_node.state.compaction.lists import without_entries
+from context_node.state.compaction.plan import compact
+from context_node.state.shard.changes import Found
+from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
+from context_node.state.shard.context import (
+    HISTORY_TOKENS_MAX,
+    Context,
+    ContextMeta,
+    IdRow,
+    Preview,
+    rowid,
+)
+from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.message_ids import (
+    find_revision,
+    first_result,
+    known_rows,
+    with_former,
+)
+from context_node.state.shard.open_messages import OpenMessage
+from context_node.state.shard.policies import first_config
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
+from context_node.state.window.items import (
+    MARKER,
+    SYSTEM_ROLES,
+    Info,
+    Item,
+    info_decoder,
+    info_encoder,
+    live_item,
+    timestamp,
+)
+from context_node.state.window.tombstones import with_revision
+from context_node.state.window.units import link
+from context_node.state.window.window import Window
+
+QUESTIONS_MAX = 8
+"""Number of the newest questions whose versions a context remembers, revision 1."""
+
+PREVIEW_CHARS_MAX = 100
+_PREVIEW_READ_CHARS_MAX = 4_096
+"""How much of a text is looked at."""
+_BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
+
+
+class Growth(NamedTuple):
+    """An append that continues with an open message."""
+
+    rows: list[IdRow]
+    """Of the ids of its first messages, which the history has already."""
+    position: int | None
+    """Which of them gets another content. If none does, new messages follow them."""
+
+
+class Thinking(NamedTuple):
+    """For which windows a model wrote the open message, and so the reasoning in it."""
+
+    window_version: int
+    """The newest of them."""
+    overtaken_call: str | None = ""
+    """The last call that was for a window which has changed since; "" if none was. None if all that
+    the message had was for such a window, and a call was not the last of it."""
+
+    def overtaken_in(self, message: PreparedMessage) -> int:
+        """The number of parts for a window that has changed since, in a new revision.
+
+        The app may have left out reasoning that it did not get back, and its page may still have
+        it. The calls are in all revisions.
+        """
+        if self.overtaken_call == "":
+            return 0
+        ids = [part.call_id for part in message.parts]
+        return next(
+            (
+                position
+                for position in range(len(ids), 0, -1)
+                if ids[position - 1] == self.overtaken_call
+            ),
+            len(ids),
+        )
+
+
+def append(state: ShardState, index: int, command: AppendMessages, found: Found) -> CommandOutcome:
+    """Apply an append. Raises an `ApiError`; the state is then unchanged."""
+    context = state.contexts.get(command.context_id)
+    check_messages_to_append(command.messages)
+    for message in command.messages:
+        if message.files:
+            check_files(state, command.context_id, message.files)
+        if message.hidden and context is not None and context.meta.history.hiding is not None:
+            context.meta.history.hiding.check_room()
+    if context is None:
+        if command.create is None or (command.parent is not None and command.parent.seq):
+            raise not_found(command.context_id)
+        check_guards(command, 0, 0)
+        check_floor(Window(), command, is_beginning=True)
+        config = first_config(
+            PutConfig(command.context_id, command.at_ms, command.rules, command.create),
+            state.policies,
+        )
+        if command.basis is not None and command.basis != model_basis(config):
+            raise Stale("The messages were counted for another model.")
+        state.checked_preamble(config)
+        context = state.create(index, command.context_id, config)
+    else:
+        known = None
+        if command.recall is not None and command.recall.shared is not None:
+            check_not_withdrawn(state, context, command.recall.shared)
+        if command.key is not None:
+            known = state.known_key(context, command.key, command.rules, found)
+        if known is None and (found.ids or context.fresh_ids):
+            rows = known_rows(context, command.messages, found)
+            if rows:
+                growth = find_growth(context.meta, command.messages, rows, state.clock_ms)
+                if growth is not None:
+                    return _grow(state, context, command, growth)
+                known = first_result(context.meta.tree, command.messages, rows)
+        if known is not None:
+            return known, None
+        check_active(context)
+        check_guards(command, context.meta.version, context.meta.last_seq)
+        if command.parent is not None or context.meta.tree.head is not None:
+            return _branch_off(state, context, command)
+        is_beginning = context.meta.history.prompt_seq == context.meta.last_seq
+        check_floor(context.window, command, is_beginning=is_beginning)
+        missing = missing_calls(context.window, command.messages)
+        if missing and context.meta.last_seq:
+            _check_found(command, missing)
+            return _join(state, context, command, _return_calls(context, command, missing))
+    return _join(state, context, command, [])
+
+
+def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
+    """Append behind a message that may not be the newest. If it is not the head either, a switch
+    comes first, with a version of its own."""
+    meta, switch = context.meta, None
+    if command.parent is not None:
+        switch = prepare_switch(state, context, command.parent, command.rules)
+    window, parent, prompt_seq = context.window, meta.head_seq, meta.history.prompt_seq
+    if switch is not None:
+        window, parent, prompt_seq = switch.window, switch.head.seq, switch.head.prompt_seq
+    check_may_branch(meta, parent)
+    check_floor(window, command, is_beginning=prompt_seq == parent)
+    missing = missing_calls(window, command.messages) if parent else []
+    _check_found(command, missing)
+    # Nothing is refused from here on.
+    if switch is not None:
+        carry_out_switch(state, context, switch, command.rules)
+    result, event = _join(state, context, command, _return_calls(context, command, missing))
+    if switch is not None and event is not None:
+        event = msgspec.structs.replace(event, compacted=True)
+    return result, event
+
+
+def _grow(
+    state: ShardState, context: Context, command: AppendMessages, growth: Growth
+) -> CommandOutcome:
+    """Replace an open message, and append the new messages that follow it in the command."""
+    check_active(context)
+    meta, window, (rows, position) = context.meta, context.window, growth
+    check_guards(command, meta.version, meta.last_seq)
+    known, new = list(command.messages[: len(rows)]), command.messages[len(rows) :]
+    if new and rows[-1].seq not in meta.branch:
+        raise conflict(
+            context,
+            f"Message {rows[-1].seq} is not on the active branch. Save it alone, and append the"
+            " other messages with `parent`.",
+        )
+    if new:
+        check_may_branch(meta, meta.head_seq)
+    former, head, joining = None, meta.head_seq, new
+    if position is not None:
+        seq, revised = rows[position].seq, known.pop(position)
+        if revised.hidden and meta.is_visible(seq):
+            raise Unprocessable(
+                f"A revision cannot hide message {seq}; use PUT /messages/{seq}/hidden.",
+                field="hidden",
+            )
+        former, window = _former(context, rows[position])
+        head = meta.tree.parent(seq) if former.is_at_end else head
+        joining = (revised, *new) if former.is_in_window else new
+        # The leader may have found the call in the revision that is replaced.
+        found = [
+            FoundCall(each.call_id) if any(row.seq == seq for row in each.unit) else each
+            for each in command.found
+        ]
+        command, new = msgspec.structs.replace(command, found=tuple(found)), (revised, *new)
+    command = msgspec.structs.replace(command, messages=new)
+    check_floor(window, command, is_beginning=meta.history.prompt_seq >= head)
+    missing = missing_calls(window, joining)
+    _check_found(command, missing)
+    # Nothing is refused from here on.
+    context.window = window
+    late = _return_calls(context, command, missing)
+    resent = Resent(rows[0].seq, rows[-1].seq, sum([message.tokens for message in known]))
+    return _join(state, context, command, late, former, resent)
+
+
+def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
+    """An open message before its next save, and the window that this save joins."""
+    meta, window, seq = context.meta, context.window, row.seq
+    opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
+    assert opened is not None
+    info, is_visible = info_decoder.decode(encoded), meta.is_visible(seq)
+    is_at_end = is_visible and seq == meta.open_seq
+    if is_at_end:
+        window.unload_closed(seq)  # the message and its unit remain as `recent`
+    items = window.recent if is_at_end else window.items if is_visible else ()
+    own = [item for item in items if item.is_message(seq)]
+    # A message that a compaction has removed does not return. One that the window lacks without a
+    # rewrite has never been in it: it had only results without a call.
+    is_blank = is_visible and (
+        info.first_version > window.rewritten_version
+        or all(part.is_unseen() for part in info.parts)
+    )
+    is_listed = any(entry.seq == seq for item in items for entry in item.entries)
+    rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
+    former = Former(
+        row=row,
+        opened=opened,
+        info=info,
+        size_bytes=len(body),
+        thinking=read_thinking(window, own, row),
+        is_pinned=any(item.pinned for item in own),
+        is_at_end=is_at_end,
+        is_in_window=is_at_end or is_blank or bool(own),
+        is_rewritten=is_rewritten if is_at_end else is_blank or bool(own) or is_listed,
+        items=window.count - rest.count,
+    )
+    return former, rest
+
+
+def missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
+    """The ids of results in `messages` for which neither the window nor an earlier
+    prepared message has a call."""
+    for message in messages:
+        for part in message.parts:
+            if part.kind == RESULT:
+                return _missing_calls(window, messages)
+    return []
+
+
+def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
+    known: set[str] = set()
+    missing: dict[str, None] = {}
+    for message in messages:
+        for part in message.parts:
+            if part.kind in (CALL, CALL_AND_RESULT):
+                known.add(part.call_id)
+            elif (
+                part.kind == RESULT
+                and part.call_id not in known
+                and part.call_id not in window.open_calls
+            ):
+                missing[part.call_id] = None
+    if not missing:
+        return []
+    links = link(window.items)
+    return [each for each in missing if each not in links.results and each not in links.open_calls]
+
+
+def _check_found(command: AppendMessages, missing: list[str]) -> None:
+    """Raises `Stale` if the leader has not searched the history for one of the calls."""
+    if not {found.call_id for found in command.found}.issuperset(missing):
+        raise Stale("A tool call has left the window.", calls=missing)
+
+
+def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
+    """Bring back the units of calls whose late results arrive. Returns the seqs of the calls."""
+    if not missing:
+        return []
+    units = {found.call_id: found.unit for found in command.found}
+    items = context.window.items
+    seqs = []
+    for call_id in missing:
+        if units[call_id] and not any(call_id in item.call_ids() for item in items):
+            new = with_unit(items, units[call_id])
+            if new is not None:
+                items = new
+                seqs.append(next(item.seq for item in items if call_id in item.call_ids()))
+    if seqs:
+        context.window.replace_items(items)
+    return seqs
+
+
+class Former(NamedTuple):
+    """What an open message was before the command replaces it."""
+
+    row: IdRow
+    opened: OpenMessage
+    info: Info
+    size_bytes: int
+    thinking: Thinking
+    is_pinned: bool
+    is_at_end: bool
+    """Whether it has left the end of the window, where its next revision joins."""
+    is_in_window: bool
+    """Whether the window gets its next revision."""
+    is_rewritten: bool
+    """Whether that changes the window before its end."""
+    items: int
+    """The number of items that left the end of the window with it."""
+
+
+class Resent(NamedTuple):
+    """The first messages of an append, which the history has already. `tokens` is the cost of those
+    that stay as they are."""
+
+    first_seq: int
+    last_seq: int
+    tokens: int
+
+
+def _join(
+    state: ShardState,
+    context: Context,
+    command: AppendMessages,
+    late: list[int],
+    former: Former | None = None,
+    resent: Resent | None = None,
+) -> CommandOutcome:
+    """Carry out an append that was checked. `late` are the seqs of calls that have returned to the
+    window."""
+    meta, window = context.meta, context.window
+    has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
+    items_before = window.count
+    meta.version += 1
+    items = _add_messages(state, context, command, former, late)
+    _mark_changes(state, context, former, late)
+    if command.extra_tokens is not None:
+        context.calibrate(command.extra_tokens)
+    plan = state.plan(context, command.rules)
+    position = None if command.recall is None else question_position(command.messages)
+    # The last revision of an open message has its place in the window already.
+    if command.recall is None or position is None or (former is not None and not position):
+        outcome, recalled = compact(window, plan), None
+    else:
+        outcome, recalled = compact_with_recall(context, plan, command.recall, items[position].seq)
+        if command.recall.embeddings != "off":
+            recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
+    for found in command.found:
+        bring_back(state, context, found.unit)
+    is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
+    # Its policy may have other instructions or tools, or another scope.
+    is_rewritten |= meta.window.preamble.version is None or has_left_scope
+    is_inside = former is not None and not former.is_at_end
+    if is_rewritten:
+        changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
+        state.note_rewrite(context, outcome, "append", changed_seq=changed_seq)
+    elif len(items) > is_inside:
+        needs_record = (recalled is not None and bool(recalled.seqs)) or (
+            meta.history.hiding is not None and any(each.hidden for each in command.messages)
+        )
+        at_end = None if is_inside else former
+        _note_extension(state, context, items[is_inside:], items_before, at_end, needs_record)
+    first_seq, last_seq = items[0].seq, items[-1].seq
+    estimate = sum([message.tokens for message in command.messages])
+    if resent is not None:
+        first_seq, last_seq = resent.first_seq, max(last_seq, resent.last_seq)
+        estimate += resent.tokens
+    result = Appended(first_seq, last_seq, meta.version, estimate, outcome.forced, None, recalled)
+    state.touch(context)
+    state.remember(context, command.key, command.rules, result)
+    return result, Event(
+        "message",
+        context.id,
+        items[0].seq,
+        [item.original for item in items],
+        # Streams report the revision of an earlier message itself.
+        compacted=outcome.changed if is_inside else is_rewritten,
+        forced=outcome.forced,
+        over_budget=window.tokens > plan.budget,
+        grown=former is not None,
+    )
+
+
+def _add_messages(
+    state: ShardState,
+    context: Context,
+    command: AppendMessages,
+    former: Former | None,
+    late: list[int],
+) -> list[Item]:
+    """Add the messages to the history and the window. Extends `late` by calls that get a late
+    result, and by late answers."""
+    meta, window, items = context.meta, context.window, []
+    first_seq, replaced = meta.last_seq + 1, former
+    for message in command.messages:
+        precedes = 0
+        if replaced is not None:
+            precedes = replaced.info.precedes
+        elif message.window_version is not None and message.window_version < meta.version - 1:
+            precedes = later_question(context, message.window_version, first_seq)
+        item = _record_message(state, context, message, replaced, precedes)
+        items.append(item)
+        if replaced is not None and not replaced.is_at_end:
+            if replaced.is_rewritten:
+                window.replace_items(without_entries(window.items, (item.seq, item.seq)))
+            if replaced.is_in_window:
+                window.replace_items(with_revision(window.items, item))
+                window.is_discount_due = True
+        elif message.hidden and replaced is None:
+            hiding = meta.history.hiding or Hiding()
+            meta.history.hiding = hiding.with_hidden([(item.seq, item.seq)], meta.version)
+        elif item.is_plain and not precedes:
+            window.join_plain(item)
+        else:
+            late.extend(window.join(item))
+        if not item.is_plain:
+            _note_provider_summary(context, item)
+        replaced = None
+    return items
+
+
+def _note_provider_summary(context: Context, item: Item) -> None:
+    history = context.meta.history
+    if PROVIDER_SUMMARY in [part.kind for part in item.parts]:
+        history.provider_summaries = tuple(sorted({*history.provider_summaries, item.seq}))
+
+
+def _mark_changes(
+    state: ShardState, context: Context, former: Former | None, late: list[int]
+) -> None:
+    """Note which earlier messages have changed (W6), and which can no longer."""
+    meta = context.meta
+    if meta.opened and meta.opened[0].seq < meta.last_seq:
+        context.seal_overdue(state.clock_ms)
+    for call_seq in late:
+        context.mark_rewritten(meta.version, call_seq, call_seq)
+    if former is not None:
+        history, seq = meta.history, former.row.seq
+        history.grown_seq = max(history.grown_seq, seq)
+        if not former.is_at_end:
+            history.overlapped_seq = max(history.overlapped_seq, seq)
+        context.mark_grown(meta.version, seq)
+
+
+def _note_extension(
+    state: ShardState,
+    context: Context,
+    added: list[Item],
+    items_before: int,
+    former: Former | None,
+    needs_record: bool,
+) -> None:
+    """The window has only grown at its end: update its extents and its stable prefix."""
+    meta, window, first_seq = context.meta, context.window, added[0].seq
+    context.note_joined(items_before, 0 if former is None else former.items)
+    if first_seq == 1 and (former is None or window.stable_seq):
+        window.mark_stable(meta.last_seq)
+    elif window.stable_seq >= first_seq:
+        # A message of the first append has grown.
+        window.mark_stable(first_seq - 1, first_seq)
+    # The history does not say that a message was pinned, cut or hidden, or that it got a block.
+    if (
+        needs_record
+        or (former is not None and former.opened.is_recorded)
+        or any(item.is_edited() for item in added)
+    ):
+        state.record_window(context)
+
+
+def _record_message(
+    state: ShardState,
+    context: Context,
+    message: PreparedMessage,
+    former: Former | None,
+    precedes: int,
+) -> Item:
+    meta, history = context.meta, context.meta.history
+    fields, digest, pinned = message.fields, message.digest, message.pinned
+    if former is None:
+        parent, seq = meta.head_seq, meta.last_seq + 1
+        meta.last_seq, meta.tree = (
+            seq,
+            meta.tree if parent == seq - 1 else meta.tree.with_message(seq),
+        )
+        is_leading = history.prompt_seq == parent
+        if message.role == "user" and not (message.parts and message.parts[0].kind == RESULT):
+            history.questions = (*history.questions[1 - QUESTIONS_MAX :], (seq, meta.version))
+    else:
+        seq = former.row.seq
+        parent = meta.tree.parent(seq)
+        is_leading = history.prompt_seq >= parent and seq in meta.branch
+    is_prompt = message.role in SYSTEM_ROLES and (
+        is_leading or bool(former and former.info.is_prompt)
+    )
+    if is_leading:
+        stays = is_prompt or all(part.is_unseen() for part in message.parts)
+        history.prompt_seq = max(history.prompt_seq, seq) if stays else parent
+    if message.id is not None or message.window_version is not None:
+        fields += _answered(meta.version, message, former)
+    if parent != seq - 1:
+        fields = b'"parent":%d,%b' % (parent, fields)
+    revision, usage, opened_version = 0, message.usage, 0
+    if former is not None:
+        revision, opened_version = former.opened.revision + 1, former.info.first_version
+        fields = b'"revision":%d,%b' % (revision, fields)
+        digest, pinned = with_former(digest, former.row), pinned or former.is_pinned
+        usage = usage or former.opened.usage
+        _take_back(state, context, former, message)
+    if message.files:
+        add_files(state, context, seq, message.files)
+    if usage is not None:
+        history.usage = add_usage(history.usage, usage)
+        fields += b',"usage":%b' % usage.as_json()
+    at_ms, time = state.clock_ms, state.timestamp()
+    if 0 < message.at_ms < at_ms:
+        at_ms, time = message.at_ms, timestamp(message.at_ms).encode()
+    body = b'{"seq":%d,%b,"inserted_at":"%b"}' % (seq, fields, time)
+    info = Info(
+        message.role,
+        message.tokens,
+        message.parts,
+        meta.version,
+        is_prompt,
+        message.files,
+        opened_version,
+        precedes,
+    )
+    if seq == 1 or not message.at_ms or at_ms > meta.last_message_at_ms:
+        meta.last_message_at_ms = at_ms
+    if message.role == "user":
+        note_question(meta, seq, body)
+    history.size_bytes += len(body)
+    history.tokens = min(history.tokens + message.tokens, HISTORY_TOKENS_MAX)
+    store = state.changes.add_message if former is None else state.changes.replace_message
+    store(context, (rowid(context.ordinal, seq), body, info_encoder.encode(info)))
+    if message.id is not None:
+        state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
+        if message.stays_open():
+            opened = OpenMessage(seq, message.id, state.clock_ms, revision, usage, bool(precedes))
+            meta.opened = sorted([*meta.opened, opened], key=lambda each: each.seq)
+    return live_item(seq, body, info, pinned)
+
+
+def _take_back(state: ShardState, context: Context, former: Former, new: PreparedMessage) -> None:
+    """Take an open message out of the sums of its history."""
+    meta, history = context.meta, context.meta.history
+    meta.opened.remove(former.opened)
+    history.size_bytes -= former.size_bytes
+    history.tokens -= former.row.estimate
+    if former.opened.usage is not None:
+        history.usage = add_usage(history.usage, former.opened.usage, -1)
+    drop_files(state, context, former.row.seq, kept=new.files)
+
+
+def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
+    """Take the preview from this user message, unless an earlier one has given it of which this is
+    no edit. A message without text gives none."""
+    tree, former = meta.tree, meta.history.preview.seq
+    if 0 < former < seq and not (tree.parents and tree.parent(seq) == tree.parent(former)):
+        return
+    said = said_text(msgspec.json.decode(body)["parts"])
+    text = _BLANKS.sub(" ", said[:_PREVIEW_READ_CHARS_MAX]).strip()
+    if len(text) > PREVIEW_CHARS_MAX:
+        text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
+    if text or former == seq:
+        meta.history.preview = Preview(text, seq if text else 0)
+
+
+def _answered(version: int, message: PreparedMessage, former: Former | None) -> bytes:
+    """The JSON members that tell for which window a model wrote a message: Claude refuses thinking
+    if that has changed. `version` is the one after the append."""
+    thinking = None if former is None else former.thinking
+    answered, fields = message.window_version, b""
+    if answered is None:
+        if message.role != "assistant" or (thinking is None and not message.stays_open()):
+            return b""
+        # What a person adds to the message, such as an approval, answers no window.
+        answered = version - 1 if thinking is None else thinking.window_version
+        fields = b',"window_version":%d' % answered
+    elif thinking is None or thinking.window_version != answered:
+        saves = 1 if former is None else former.opened.revision + 2
+        if not 1 <= version - answered <= saves:  # Other messages came in between.
+            return b',"overtaken":%d' % len(message.parts)
+    overtaken = 0 if thinking is None else thinking.overtaken_in(message)
+    return fields + (b',"overtaken":%d' % overtaken if overtaken else b"")
+
+
+def find_growth(
+    meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
+) -> Growth | None:
+    """How an append continues with an open message; None if it does not. `rows` are the known ids
+    of the prepared messages."""
+    known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
+    if len(known) < len(rows) or any(meta.tree.parent(b.seq) != a.seq for a, b in pairwise(known)):
+        return None
+    changed = [at for at, row in enumerate(known) if not find_revision(row, messages[at].digest)]
+    if len(changed) > 1 or not (changed or len(known) < len(messages)):
+        return None
+    position = changed[0] if changed else None
+    is_open = meta.open_message(known[-1 if position is None else position].seq, now_ms)
+    return Growth(known, position) if is_open else None
+
+
+class _Revision(msgspec.Struct):
+    """The members of a message that `read_thinking` needs."""
+
+    window_version: int = 0
+    overtaken: int = 0
+
+
+_revisions = msgspec.json.Decoder(_Revision)
+
+
+def read_thinking(window: Window, own: Sequence[Item], row: IdRow) -> Thinking:
+    """The `Thinking` of the open message with this row. `own` are its items in the window."""
+    if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
+        return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
+    revision = _revisions.decode(item.original)
+    is_outdated = is_overtaken(window.rewrites, row.seq, revision.window_version)
+    parts = item.parts if is_outdated else item.parts[: revision.overtaken]
+    last = next((part for part in reversed(parts) if not part.is_unseen()), None)
+    return Thinking(revision.window_version, "" if last is None else last.call_id or None)
+
+
+def without_message(window: Window, seq: int) -> tuple[Window, bool]:
+    """The window without message `seq`, the newest, and whether that changed it before its end.
+
+    Calls in other messages may lose the results that the message gave them. They wait again, or get
+    a marker. Looks only at the items that `unload_closed` has left.
+    """
+    items, unloaded = window.recent, window.unloaded.totals.count
+    before = window.count_before(seq) - unloaded
+    mine = {position for position, item in enumerate(items) if item.is_message(seq)}
+    if any(result in mine and caller not in mine for caller, result in link(items).pairs):
+        new = window.with_recent(())
+        for position, item in enumerate(items):
+            if position not in mine:
+                new.join(item)
+        new.settle()
+    else:
+        later = [
+            item for item in items[before:] if item.kind != MARKER and not item.is_message(seq)
+        ]
+        new = window.with_recent([*items[:before], *later])
+    # Markers that a rewrite left at the end of the stable prefix leave with the message too.
+    has_lost_stable = window.stable_seq < seq and new.count < window.stable_count
+    return new, has_lost_stable or new.items_from(unloaded) != items[:before]

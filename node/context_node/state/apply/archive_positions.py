@@ -1,0 +1,76 @@
+"""Archive positions: how far the archive has confirmed a history, and what may leave the hot store.
+
+The leader reports what the archive holds. Invariants: a trim never passes the newest message that
+the archive has confirmed (H6); messages in a window stay hot, and a command that returns an
+archived message to a window makes it hot again; clients see no change.
+"""
+
+from collections.abc import Iterable
+
+from context_node.state.api.errors import Unprocessable
+from context_node.state.shard.commands import NoteArchived, StoredMessage, UseArchive
+from context_node.state.shard.context import ArchivePosition, Context, rowid
+from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.extents import held_ranges
+from context_node.state.window.items import LIVE
+from context_node.state.window.ranges import without
+
+
+def use_archive(state: ShardState, command: UseArchive) -> None:
+    """Use this archive from now on. Raises `Unprocessable` if another archive holds messages that
+    exist nowhere else."""
+    if command.archive_id == state.archive_id:
+        return
+    if state.has_trimmed:
+        raise Unprocessable(
+            f"Some messages of this shard exist only in archive {state.archive_id}, but the"
+            f" configured archive is {command.archive_id}; use the former, or a full copy of it"
+            " that includes its meta table.",
+            archive_id=state.archive_id,
+        )
+    state.archive_id = command.archive_id
+    state.archive_epoch += 1
+
+
+def note_archived(state: ShardState, command: NoteArchived) -> None:
+    """Take over the positions that are ahead of the present ones. Those of another incarnation are
+    ignored. Version, revision and times stay as they are."""
+    gone: dict[int, list[tuple[int, int]]] = {}
+    for reached in command.archived:
+        context = state.contexts.get(reached.context_id)
+        if context is None or context.meta.incarnation != reached.incarnation:
+            continue
+        meta = context.meta
+        if meta.archive.epoch != state.archive_epoch:
+            meta.archive = ArchivePosition(state.archive_epoch)
+        context.seal_overdue(state.clock_ms)  # The messages behind them wait for that.
+        if meta.archive.seq < reached.seq <= meta.sealed_seq:
+            meta.archive.seq = reached.seq
+        if meta.archive.revision < reached.revision <= meta.revision:
+            meta.archive.revision = reached.revision
+        upto = min(reached.trimmed_seq, meta.archive.seq)
+        if upto > meta.archive.trimmed_seq:
+            meta.archive.trimmed_seq = upto
+            state.has_trimmed = True
+            # Trim from the first message on: messages that an earlier trim had to leave in the
+            # window may have left it since.
+            gone[context.ordinal] = without([(1, upto)], held_ranges(context.window_extents()))
+        state.changes.touch(context)
+    if gone:
+        state.changes.trim(gone)
+    for erased in command.erased:
+        state.erasures.pop(erased, None)
+
+
+def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
+    """Put messages that a command brought from the archive back into the hot store if the window
+    holds them, because windows are read from there."""
+    trimmed = context.meta.archive.trimmed_seq
+    if not trimmed:
+        return
+    held = {item.seq for item in context.window.items if item.kind == LIVE}
+    for message in restored:
+        if message.seq <= trimmed and message.seq in held:
+            row = (rowid(context.ordinal, message.seq), message.body, message.info)
+            state.changes.messages.append(row)
+            state.changes.pending_bytes += len(message.body) + len(message.info)

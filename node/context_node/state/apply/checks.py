@@ -1,0 +1,174 @@
+"""Preconditions and limits of commands. A check changes nothing; it raises an `ApiError`.
+
+Eviction keeps most of a window small. System and pinned messages and calls that wait for results
+are never evicted, so they have limits of their own. Without these limits one client could make each
+later access to its context take seconds.
+
+A command may also be stale. The leader counts tokens and reads the history before it proposes a
+command, and other commands may be applied in that time. So the command carries a `Basis`, and
+`Machine.apply` refuses it if the context no longer matches. The leader then prepares it again.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
+from context_node.state.api.errors import (
+    ContextTombstoned,
+    MessageNotFound,
+    Stale,
+    Unprocessable,
+    VersionConflict,
+)
+from context_node.state.compaction.plan import WINDOW_BYTES_MAX
+from context_node.state.shard.commands import AppendMessages, Basis, SwitchBranch
+from context_node.state.shard.context import ACTIVE, Config, Context, ContextMeta
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.window.items import SYSTEM_ROLES
+from context_node.state.window.window import Window
+
+WAITING_CALLS_MAX = 1_000
+"""Maximum number of a context's tool calls that wait for their results, revision 1."""
+
+
+def check_active(context: Context) -> None:
+    """Raises `ContextTombstoned`."""
+    if context.meta.status != ACTIVE:
+        raise ContextTombstoned(
+            "This context is deleted and takes no writes; PUT it to revive it.", id=context.id
+        )
+
+
+def check_seq(meta: ContextMeta, seq: int, lowest: int = 1) -> None:
+    """Raises `MessageNotFound` unless `seq` is in [`lowest`, `last_seq`]."""
+    if not lowest <= seq <= meta.last_seq:
+        raise MessageNotFound(
+            f"There is no message {seq}; the newest is {meta.last_seq}.",
+            seq=seq,
+            last_seq=meta.last_seq,
+        )
+    if meta.tree.omits(seq):
+        raise MessageNotFound(
+            f"Message {seq} was on another branch when this fork was made, so the fork lacks it.",
+            seq=seq,
+            last_seq=meta.last_seq,
+        )
+
+
+def check_guards(command: AppendMessages | SwitchBranch, version: int, last_seq: int) -> None:
+    """Raises `VersionConflict` if the command expects another version or newest seq."""
+    if command.if_version is None and command.if_seq is None:
+        return
+    for name, wanted, present in (
+        ("if_version", command.if_version, version),
+        ("if_seq", command.if_seq, last_seq),
+    ):
+        if wanted is not None and wanted != present:
+            raise VersionConflict(
+                f"{name} is {wanted}, but the context is at {present}; read it again and retry.",
+                version=version,
+                last_seq=last_seq,
+            )
+
+
+def check_messages_to_append(messages: Sequence[PreparedMessage]) -> None:
+    """Raises `Unprocessable` for no messages, or for two with the same id."""
+    if len(messages) == 1:
+        return
+    if not messages:
+        raise Unprocessable(
+            "There is nothing to append; give at least one message.", field="messages"
+        )
+    ids = [message.id for message in messages if message.id is not None]
+    if len(set(ids)) != len(ids):
+        raise Unprocessable(
+            "The batch names the same message id twice; give each message its own.",
+            field="messages",
+        )
+
+
+def check_version(context: Context, if_version: int | None) -> None:
+    """Raises `VersionConflict` unless `if_version` is None or the present version."""
+    version = context.meta.version
+    if if_version is not None and if_version != version:
+        raise conflict(
+            context,
+            f"The context is at version {version}, not {if_version}; read the window again and"
+            " retry.",
+        )
+
+
+def conflict(context: Context, message: str) -> VersionConflict:
+    """A conflict with the present version of the context."""
+    return VersionConflict(message, version=context.meta.version, last_seq=context.meta.last_seq)
+
+
+def check_floor(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
+    """Raises `Unprocessable` for an append that would exceed the limits of the window's floor.
+    `is_beginning`: the history has only system messages."""
+    messages = command.messages
+    parts = 0
+    for message in messages:
+        parts += len(message.parts)
+    if (
+        window.prefix_count + window.waiting + parts <= WAITING_CALLS_MAX
+        and window.size_bytes <= WINDOW_BYTES_MAX
+    ):
+        return
+    kinds = [part.kind for message in messages for part in message.parts]
+    calls = sum(kind in (CALL, CALL_AND_RESULT) for kind in kinds)
+    waiting = window.waiting + calls - kinds.count(RESULT)
+    if calls and waiting > WAITING_CALLS_MAX:
+        raise Unprocessable(
+            f"{waiting} tool calls would wait for their results, more than {WAITING_CALLS_MAX};"
+            " append results first.",
+            waiting=window.waiting,
+        )
+    additions = sum(
+        message.pinned or (is_beginning and message.role in SYSTEM_ROLES) for message in messages
+    )
+    is_full = (
+        window.prefix_count + additions > command.rules.window_items_max
+        or window.size_bytes > WINDOW_BYTES_MAX
+    )
+    if additions and is_full:
+        raise Unprocessable(
+            "The window holds too many system and pinned messages; unpin some, or replace the whole"
+            " window with a compact.",
+            field="messages",
+        )
+
+
+def model_basis(config: Config) -> Basis:
+    """For a command with new messages, which were counted for the context's model."""
+    return Basis(config.tokenizer, config.model)
+
+
+def window_basis(context: Context) -> Basis:
+    """For a command that returns old messages to a window. It becomes stale with any rewrite, such
+    as an erasure or a switch of the branch."""
+    meta = context.meta
+    return Basis(
+        meta.config.tokenizer, meta.config.model, len(meta.history.erasures), context.epoch
+    )
+
+
+def version_basis(context: Context) -> Basis:
+    """For a command with a count for each item of the window. It also becomes stale with an
+    append."""
+    return replace(window_basis(context), version=context.meta.version)
+
+
+def check_basis(context: Context, basis: Basis) -> None:
+    """Raises `Stale` unless the context is as `basis` describes it."""
+    meta = context.meta
+    if (
+        basis.tokenizer != meta.config.tokenizer
+        or basis.model != meta.config.model
+        or (basis.erasures is not None and basis.erasures != len(meta.history.erasures))
+        or (basis.epoch is not None and basis.epoch != context.epoch)
+        or (basis.version is not None and basis.version != meta.version)
+        or (basis.trimmed_seq is not None and basis.trimmed_seq < meta.archive.trimmed_seq)
+    ):
+        raise Stale("The context has changed since the command was prepared.")

@@ -1,0 +1,104 @@
+"""Applies deltas: saves of an open message that carry only what is new.
+
+Invariant: a delta has the effect of an append of the whole revision. Only the costs of its cuts
+may be upper bounds, until `count_cuts`.
+"""
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import MessageNotFound, Stale
+from context_node.state.api.results import Appended
+from context_node.state.apply.appends import append
+from context_node.state.apply.checks import check_active, conflict
+from context_node.state.shard.changes import Found
+from context_node.state.shard.commands import AppendMessages, CountCuts, GrowMessage
+from context_node.state.shard.context import Context, IdRow, rowid
+from context_node.state.shard.message_ids import find_revision, with_delta
+from context_node.state.shard.open_messages import OPEN_MS
+from context_node.state.shard.shard_state import CommandOutcome, ShardState
+from context_node.state.shard.splices import spliced
+from context_node.state.window.items import info_decoder, info_encoder
+
+
+def check_base(
+    context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
+) -> Appended | None:
+    """The first result of a delta that comes again; None if it is new and continues the present
+    revision of the open message. `row` is that of its id. Raises an `ApiError` otherwise."""
+    if row is None:
+        raise MessageNotFound("No message of this context has this id; append it first.")
+    if (first := find_revision(row, delta_digest)) is not None:
+        return Appended(first.seq, first.seq, first.version, first.estimate)
+    check_active(context)
+    if context.meta.open_message(row.seq, now_ms) is None:
+        raise conflict(
+            context,
+            "The message is sealed, so it cannot grow. Behind a newer message it is sealed"
+            f" {OPEN_MS // 60_000} minutes after its last save.",
+        )
+    if row.version != base_version:
+        raise conflict(
+            context,
+            f"The message was last saved at version {row.version}, not {base_version}; append its"
+            " whole content.",
+        )
+    return None
+
+
+def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> CommandOutcome:
+    """Apply a delta. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    if context.meta.incarnation != command.incarnation:
+        raise conflict(context, "The context was purged, and another one has its id now.")
+    message_id = command.message.id or ""
+    row = context.fresh_ids.get(message_id) or found.ids.get(message_id)
+    first = check_base(context, row, command.base_version, command.delta_digest, state.clock_ms)
+    if first is not None:
+        return first, None
+    assert row is not None
+    _, body, info = context.recent_row(row.seq)
+    message = replace(command.message, fields=spliced(body, command.fields))
+    if context.files and not message.files:  # a delta adds only text
+        message = replace(message, files=info_decoder.decode(info).files)
+    whole = AppendMessages(
+        context.id,
+        command.at_ms,
+        command.rules,
+        (message,),
+        found=command.found,
+    )
+    result, event = append(state, index, whole, found)
+    if event is None:
+        return result, None  # The message has had this revision before.
+    if (opened := context.meta.open_message(row.seq)) is not None:
+        opened.has_cut_bounds = command.has_cut_bounds
+    row = with_delta(context.fresh_ids[message_id], command.delta_digest)
+    state.changes.put_id(context, message_id, row)
+    return result, replace(event, is_delta=True)
+
+
+def count_cuts(state: ShardState, command: CountCuts) -> None:
+    """Replace the bounds for the cuts of message `open_seq` by their costs. The window reads the
+    same afterwards. So the bounds stay if it has the message cut by them, or counted otherwise."""
+    context = state.existing(command)
+    meta, window = context.meta, context.window
+    opened = meta.open_message(meta.open_seq)
+    if opened is None or not opened.has_cut_bounds or meta.incarnation != command.incarnation:
+        return
+    _, body, encoded = context.recent_row(opened.seq)
+    info = info_decoder.decode(encoded)
+    if info.version != command.base_version:
+        raise Stale("The message has just grown.")
+    opened.has_cut_bounds = False
+    state.touch(context)
+    window.unload_closed(opened.seq)
+    # A recount has given an item costs of its own.
+    own = [item for item in window.recent if item.is_message(opened.seq) and item.counts is None]
+    costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))
+    if costs != counted or any(item.cuts for item in own):
+        return
+    context.window = window.with_recent(
+        [replace(item, parts=command.parts) if item in own else item for item in window.recent]
+    )
+    stored = info_encoder.encode(replace(info, parts=command.parts))
+    state.changes.replace_message(context, (rowid(context.ordinal, opened.seq), body, stored))

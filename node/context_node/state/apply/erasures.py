@@ -1,0 +1,461 @@
+"""Erases a message of one context, with everything that was made from it.
+
+An erasure changes stored rows. So the caller stores all changes before the command and directly
+after it, and the command reads the database (`StoredRows`). docs/design/erasure.md has the reasons.
+
+Summaries that covered the message leave the present window and the records of earlier ones. What
+they stood for returns as far as the budget allows: first as earlier summaries that did not cover
+the message, then as messages, the newest first. Only `erase` and its steps change the context.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import Stale
+from context_node.state.api.results import Appended, CommandResult, Done, Rewritten
+from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.checks import check_seq
+from context_node.state.apply.files import drop_files
+from context_node.state.apply.patched_metadata import clear_row
+from context_node.state.apply.recounts import by_item, recounted_item, upper_bound
+from context_node.state.apply.rewrites import restored_item
+from context_node.state.compaction.lists import without_lists
+from context_node.state.compaction.plan import Plan, compact
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.changes import REWRITES_MAX, Found, StoredRows
+from context_node.state.shard.commands import EraseMessage, Recount, StoredMessage
+from context_node.state.shard.context import Context, ContextMeta, Preview, rowid
+from context_node.state.shard.erasures import Erasure, all_redacted, erased_seqs, redacted
+from context_node.state.shard.hiding import may_reveal
+from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
+from context_node.state.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+)
+from context_node.state.window.blocks import without_blocks
+from context_node.state.window.extents import (
+    Edited,
+    Extent,
+    Listed,
+    Marker,
+    Summary,
+    Unchanged,
+    held_ranges,
+    restore_items,
+    to_extents,
+)
+from context_node.state.window.items import (
+    LIVE,
+    MARKER,
+    SUMMARY,
+    SYSTEM_ROLES,
+    Item,
+    info_decoder,
+)
+from context_node.state.window.ranges import Range, merged, without
+from context_node.state.window.tombstones import with_returned, without_messages
+from context_node.state.window.window import joined
+
+RETURNING_BYTES_MAX = 16 << 20
+"""Size of messages at which no more return to a window, regardless of the budget."""
+
+ROWS_PER_READ = 16
+
+
+class Derived(Protocol):
+    """A text that was made from messages: a summary, a block of recalled messages, an entry of the
+    list of identifiers and notes, or a preview."""
+
+    @property
+    def made_from(self) -> Sequence[Range]:
+        """The messages whose text it may have."""
+        ...
+
+
+class ErasureScope(NamedTuple):
+    """What the erasure of message `seq` takes from a context."""
+
+    seq: int
+    provider_summaries: tuple[int, ...]
+    """The messages from `seq` on that have a provider's summary, ascending."""
+
+    @classmethod
+    def of(cls, context: Context, seq: int) -> "ErasureScope":
+        meta = context.meta
+        later = [
+            at
+            for at in meta.history.provider_summaries
+            if at >= seq and seq in meta.tree.branch(at)
+        ]
+        return cls(seq, tuple(later))
+
+    @property
+    def seqs(self) -> tuple[int, ...]:
+        """The messages that change."""
+        return self.seq, *[at for at in self.provider_summaries if at != self.seq]
+
+    def on(self, branch: Branch) -> "ErasureScope | None":
+        """What the windows of a branch lose; None if it does not have the message."""
+        if self.seq not in branch:
+            return None
+        return ErasureScope(
+            self.seq, tuple(seq for seq in self.provider_summaries if seq in branch)
+        )
+
+    def reaches(self, derived: Derived) -> bool:
+        """Whether a text was made from one of `seqs`. This is the one rule for all such texts."""
+        return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
+
+    def redacted(self, message: StoredMessage) -> StoredMessage:
+        """What is left of a message."""
+        if message.seq not in self.seqs:
+            return message
+        return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
+
+
+def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
+    """The extents of a window without all that was made from the message. They name its tombstone:
+    see `without_tombstones`."""
+    return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
+
+
+def _without_derived(
+    extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
+) -> list[Extent]:
+    """`is_discounted`: whether the window loses a provider's summary. What stood before that has
+    had no cost."""
+    kept: list[Extent] = []
+    for extent in extents:
+        match extent:
+            case Edited(seq=scope.seq):
+                kept.append(Unchanged(scope.seq, scope.seq))
+            case Edited(counts=tuple(counts)) if is_discounted and (
+                extent.seq in scope.seqs or not all(counts[:1])
+            ):
+                kept.append(replace(extent, counts=None, cut_tokens=()))
+            case Marker(seq=scope.seq):
+                pass
+            case Unchanged() | Edited() | Marker():  # They have no text of their own.
+                kept.append(extent)
+            case Listed():
+                kept += extent.with_entries(lambda entry: not scope.reaches(entry))
+            case Summary(tokens=0) if is_discounted:
+                pass
+            case _ if not scope.reaches(extent):  # A new kind of extent must be `Derived`.
+                kept.append(extent)
+    return kept
+
+
+def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
+    """The messages for which only the lost summaries of a window stood, ascending."""
+    new = redacted_extents(extents, scope)
+    kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
+    lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
+    lost += [(1, seq) for seq in scope.provider_summaries if _holds_any(extents, [seq])]
+    return without(merged(lost), merged([*kept.values(), *held_ranges(new)]))
+
+
+def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
+    """The messages that may return to the window, ascending."""
+    extents, branch = context.window_extents(), context.meta.visible()
+    ranges = uncovered(extents, scope)
+    if _holds_any(extents, [scope.seq]) and not any(
+        item.role == "user" and not item.is_results_alone() and not item.is_message(scope.seq)
+        for item in without_lists(without_blocks(context.window.items))
+    ):  # The window would have no question.
+        present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
+        ranges = merged([*ranges, *without([(1, scope.seq)], merged(present))])
+    return [each for first, last in ranges for each in branch.between(first, last)]
+
+
+def redacted_window(
+    context: Context,
+    scope: ErasureScope,
+    plan: Plan,
+    rows: StoredRows,
+    archived: Sequence[StoredMessage],
+) -> list[Item]:
+    """The items of the window after the erasure. `archived` are trimmed messages that may
+    return. Items that return have the counts of their time."""
+    history = _History(context, scope, rows, archived)
+    old = context.window.items
+    items = without_messages(old, lambda seq: seq == scope.seq)
+    is_discounted = _holds_any(context.window_extents(), scope.provider_summaries)
+    extents = _without_derived(to_extents(items), scope, is_discounted)
+    if extents != to_extents(items) or is_discounted:
+        held = history.read(held_ranges(extents))
+        messages = {each.seq: (each.body, info_decoder.decode(each.info)) for each in held}
+        items = joined(restore_items(extents, messages)).items
+    ranges = returning_ranges(context, scope)
+    earlier = _earlier_summaries(context, scope, rows)
+    first: list[Item] = []
+    if _has_system_summary(old) and not _has_system_summary([*items, *earlier]):
+        prompt = without(
+            context.meta.visible().between(1, context.meta.history.prompt_seq), held_ranges(extents)
+        )
+        first = [restored_item(row) for row in history.read(prompt)]
+    done = merged([(item.seq, item.to_seq) for item in (*first, *earlier)])
+    room = plan.budget - sum([item.tokens for item in (*items, *first, *earlier)])
+    is_empty = all(item.role in SYSTEM_ROLES for item in without_lists([*items, *earlier]))
+    newest = _fitting(history.newest_first(without(ranges, done)), room, plan, is_empty)
+    if not (first or earlier or newest):
+        return items
+    return with_returned(items, [*first, *sorted([*earlier, *newest], key=lambda at: at.seq)])
+
+
+def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
+    """The items of `redacted_window` that may have the counts of an earlier model: those that have
+    returned, or have their cost again."""
+    recounted_seq = context.meta.history.recounted_seq
+    if not recounted_seq:
+        return []
+    counted = {(item.kind, item.seq, item.origin, item.tokens) for item in context.window.items}
+    return [
+        item
+        for item in items
+        if (item.kind == SUMMARY or (item.kind == LIVE and item.seq <= recounted_seq))
+        and (item.kind, item.seq, item.origin, item.tokens) not in counted
+    ]
+
+
+def past_records(
+    context: Context, rows: StoredRows, first: int = 0, last: int | None = None
+) -> Iterator[tuple[int, int, RewriteRecord]]:
+    """(version, head, record) of a context's past windows in [first, last], the newest first, and
+    at most `REWRITES_MAX`."""
+    head, last = 0, context.meta.version if last is None else last
+    for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
+        record = read_rewrite(encoded)
+        if record.last_seq >= 0:  # The record of a restore is for the same branch as the next.
+            head = record.head_seq
+        yield version, head, record
+
+
+def own_summaries(record: RewriteRecord) -> list[Summary]:
+    """The summaries whose text is in this record."""
+    return [each for each in record.extents if type(each) is Summary and each.body is not None]
+
+
+@dataclass(frozen=True, slots=True)
+class _History:
+    """The messages of a context as they are after the erasure, as far as they can be read."""
+
+    context: Context
+    scope: ErasureScope
+    rows: StoredRows
+    archived: Sequence[StoredMessage]
+
+    def read(self, ranges: list[Range]) -> list[StoredMessage]:
+        """Ascending."""
+        stored = self.rows.messages(self.context.ordinal, ranges)
+        found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
+        for each in self.archived:
+            if any(first <= each.seq <= last for first, last in ranges):
+                found.setdefault(each.seq, each)
+        return [found[seq] for seq in sorted(found)]
+
+    def newest_first(self, ranges: list[Range]) -> Iterator[Item]:
+        """Ends where only the archive has the messages."""
+        for first, last in reversed(ranges):
+            for high in range(last, first - 1, -ROWS_PER_READ):
+                low = max(first, high - ROWS_PER_READ + 1)
+                found = self.read([(low, high)])
+                yield from map(restored_item, reversed(found))
+                if len(found) <= high - low:
+                    return
+
+
+def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
+    """Those that the lost summaries had replaced, and that do not cover the message. Of two for the
+    same messages it takes the newer."""
+    lost = [
+        each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
+    ]
+    if not lost:
+        return []
+    active, hidden = context.meta.branch, context.meta.hidden()
+    records = (record for _, head, record in past_records(context, rows) if head in active)
+    possible = [
+        each
+        for record in records
+        for each in own_summaries(record)
+        if not (scope.reaches(each) or may_reveal(each, hidden))
+        and each.last
+        and any(one.first <= each.first and each.last <= one.last for one in lost)
+    ]
+    present = [each for each in context.window_extents() if type(each) is Summary]
+    taken: list[Summary] = []
+    possible.sort(key=lambda each: (-each.origin[0], each.origin[1]))
+    for _, same_rewrite in groupby(possible, lambda each: each.origin[0]):
+        group = list(same_rewrite)
+        others = [*taken, *(each for each in present if each not in lost)]
+        if all(each.last < group[0].first or group[0].last < each.first for each in others):
+            taken += group
+    return restore_items(taken, {})
+
+
+def _has_system_summary(items: Sequence[Item]) -> bool:
+    return any(item.kind != LIVE and item.role in SYSTEM_ROLES for item in items)
+
+
+def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
+    """As many first ones as cost at most `room` tokens."""
+    taken: list[Item] = []
+    size = 0
+    for item in items:
+        room -= item.tokens
+        size += len(item.body)
+        is_full = room < 0 or size > RETURNING_BYTES_MAX or len(taken) >= plan.items_max
+        if is_full and not needs_one:
+            break
+        taken.append(item)
+        needs_one &= item.is_blank() or item.is_results_alone()
+    return taken
+
+
+def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
+    if not seqs:
+        return False
+    return any(first <= seq <= last for first, last in held_ranges(extents) for seq in seqs)
+
+
+def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
+    """Apply an erasure. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command, command.incarnation)
+    meta, rows = context.meta, found.rows
+    check_seq(meta, command.seq)
+    if command.seq in erased_seqs(meta.history.erasures):
+        return Rewritten(meta.version), None
+    assert rows is not None
+    scope = ErasureScope.of(context, command.seq)
+    if command.last_version is not None:
+        _erase_past(state, context, command, scope, rows)
+        return Done(), None
+    if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
+        raise Stale("The context has more past windows than one command reads.")
+    _note(meta, scope)
+    _erase_messages(state, context, scope, rows)
+    drop_files(state, context, scope.seq)
+    _erase_past(state, context, command, scope, rows)
+    _rewrite_window(state, context, command, scope, rows)
+    if (patched := rows.patched(context.ordinal, scope.seq)) is not None:
+        clear_row(state, context, patched)
+    state.record_erasure(context, command.actor, scope.seq)
+    state.erased_messages += 1
+    event = replace(compaction_event(context), kind="message_erased", first_seq=scope.seq)
+    return Rewritten(meta.version), event
+
+
+def _note(meta: ContextMeta, scope: ErasureScope) -> None:
+    meta.opened = [each for each in meta.opened if each.seq != scope.seq]
+    meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != scope.seq))
+    if scope.reaches(meta.history.preview):
+        meta.history.preview = Preview()
+    revision = meta.revision + 1
+    # An open message is in no archive yet, and its next revision is the client's to choose.
+    sealed = [seq for seq in scope.seqs[1:] if not meta.open_message(seq)]
+    meta.history.erasures += (
+        Erasure(scope.seq, revision),
+        *[Erasure(seq, revision, is_whole=False) for seq in sealed],
+    )
+    meta.history.provider_summaries = tuple(
+        seq for seq in meta.history.provider_summaries if seq not in scope.seqs
+    )
+
+
+def _erase_messages(
+    state: ShardState, context: Context, scope: ErasureScope, rows: StoredRows
+) -> None:
+    changes, ordinal = state.changes, context.ordinal
+    changes.erased_messages.append(rowid(ordinal, scope.seq))
+    for seq in scope.seqs:
+        if not context.meta.open_message(seq):
+            changes.erased_ids.append((ordinal, seq))
+        for row in rows.messages(ordinal, [(seq, seq)]):  # none if it is trimmed
+            new = scope.redacted(StoredMessage(*row))
+            changes.replace_message(context, (rowid(ordinal, seq), new.body, new.info))
+
+
+def _erase_past(
+    state: ShardState,
+    context: Context,
+    command: EraseMessage,
+    scope: ErasureScope,
+    rows: StoredRows,
+) -> None:
+    """Take the message from the command's past windows, and from the digests of keys."""
+    versions: set[int] = set()  # of the rewrites that gave an erased summary
+    records = past_records(context, rows, command.first_version, command.last_version)
+    for version, head, old in records:
+        if (lost := scope.on(context.meta.tree.branch(head))) is None:
+            continue
+        versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
+        extents = redacted_extents(old.extents, lost)
+        if extents != old.extents:
+            ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
+            new = replace(old, extents=extents, uncovered=tuple(ranges))
+            state.changes.add_rewrite(context, version, encode_rewrite(new))
+    was_patched = rows.patched(context.ordinal, scope.seq) is not None
+    for key, result in rows.keys(context.ordinal):
+        if _had_text(result, scope, versions, was_patched=was_patched):
+            state.changes.erased_keys.append((context.ordinal, key))
+
+
+def _had_text(
+    result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
+) -> bool:
+    """Whether the request with this result had some of the erased text. Its digest must go."""
+    match result:
+        case Appended(first_seq, last_seq):
+            return any(first_seq <= seq <= last_seq for seq in scope.seqs)
+        case Rewritten(version):
+            return version in versions
+        case Done():  # It does not say which message was patched.
+            return was_patched
+    return False
+
+
+def _rewrite_window(
+    state: ShardState,
+    context: Context,
+    command: EraseMessage,
+    scope: ErasureScope,
+    rows: StoredRows,
+) -> None:
+    """It is a rewrite also if the window stays as it is: that ends what was prepared for the
+    window before, such as a summary that is being written."""
+    meta, window = context.meta, context.window
+    plan, archived = (
+        state.plan(context, command.rules),
+        all_redacted(command.archived, meta.history.erasures),
+    )
+    is_trimmed = False
+    if (lost := scope.on(meta.branch)) is not None:
+        is_trimmed = bool(uncovered(context.window_extents(), lost))  # Not all of them may fit.
+        items = redacted_window(context, lost, plan, rows, archived)
+        window.replace_items(_counted(context, items, command.recounts))
+        window.is_discount_due = True  # an earlier summary of a provider may count again
+    context.recounted = None
+    meta.version += 1
+    meta.history.erased_version = meta.version
+    context.mark_replaced(meta.version, 0, meta.last_seq)
+    outcome = compact(window, plan)
+    bring_back(state, context, archived)
+    state.note_rewrite(context, outcome, "erasure", is_trimmed=is_trimmed)
+    state.touch(context)
+
+
+def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+    """The items with counts for the context's model. The leader may have expected other items.
+    These get upper bounds, because a busy context could make an erasure stale for ever."""
+    known = by_item(recounts)
+    new = {
+        item: recounted_item(item, known.get((item.kind, item.seq)) or [upper_bound(item)])
+        for item in uncounted(context, items)
+    }
+    return [new.get(item, item) for item in items]

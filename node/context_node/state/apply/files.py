@@ -1,0 +1,110 @@
+"""Applies uploads, and keeps track of which messages of a context have which files.
+
+Invariant: a context holds a file only if all of its content has gone through the log.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from context_node.state.api.errors import Unavailable
+from context_node.state.api.results import Done
+from context_node.state.shard.context import Context
+from context_node.state.shard.file_state import (
+    EndUpload,
+    FileCommand,
+    HeldFile,
+    MoveFile,
+    StoreChunk,
+    Upload,
+    chunk_count,
+)
+from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
+from context_node.state.window.items import FileRef
+
+INTERRUPTED = "The upload of a file was interrupted, and nothing was written; retry."
+
+
+def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcome:
+    """Raises `Unavailable` for a chunk whose upload has ended."""
+    match command:
+        case StoreChunk():
+            _store_chunk(state, command)
+        case EndUpload():
+            return Done(), end_upload(state, command.upload)
+        case MoveFile():
+            state.changes.files.objects.append((command.digest, command.name))
+            state.changes.files.released.add(command.digest)
+    return Done(), None
+
+
+def end_upload(state: ShardState, name: bytes) -> Event | None:
+    """Forget an upload, and delete what no context has taken of it."""
+    upload = state.uploads.pop(name, None)
+    if upload is None:
+        return None
+    context = state.contexts.get(upload.context_id)
+    unused = upload.chunks.keys() - (() if context is None else context.files.keys())
+    state.changes.files.released |= unused
+    if upload.ordinal:
+        state.changes.purged.append(upload.ordinal)
+    return Event("discarded", "") if unused or upload.ordinal else None
+
+
+def check_files(state: ShardState, context_id: str, files: Iterable[FileRef]) -> None:
+    """Raises `Unavailable` unless each file is held by the context, or was uploaded for it."""
+    context = state.contexts.get(context_id)
+    for file in files:
+        if context is not None and file.digest in context.files:
+            continue
+        count = chunk_count(file.size_bytes)
+        if not any(
+            upload.context_id == context_id and upload.chunks.get(file.digest) == count
+            for upload in state.uploads.values()
+        ):
+            raise Unavailable(INTERRUPTED, retry_after_s=1)
+
+
+def add_files(state: ShardState, context: Context, seq: int, files: Iterable[FileRef]) -> None:
+    """Note the files of the newest message. They have passed `check_files`."""
+    for file in files:
+        held = context.files.get(file.digest) or HeldFile(file.size_bytes, file.media_type, ())
+        if seq not in held.seqs[-1:]:
+            _hold(state, context, file.digest, held, (*held.seqs, seq))
+
+
+def drop_files(state: ShardState, context: Context, seq: int, kept: Sequence[FileRef] = ()) -> None:
+    """Message `seq` has lost its files, except `kept`. A file goes with its last message."""
+    digests = {file.digest for file in kept}
+    for digest, held in list(context.files.items()):
+        if seq in held.seqs and digest not in digests:
+            _hold(state, context, digest, held, tuple(one for one in held.seqs if one != seq))
+
+
+def _store_chunk(state: ShardState, command: StoreChunk) -> None:
+    upload = state.uploads.get(command.upload) or Upload(command.context_id)
+    arrived = upload.chunks.get(command.digest, 0)
+    if command.number > arrived:
+        raise Unavailable(INTERRUPTED, retry_after_s=1)
+    state.uploads[command.upload] = upload
+    if command.number < arrived:
+        return
+    upload.chunks[command.digest] = arrived + 1
+    state.changes.add_chunk(command.digest, command.number, command.data)
+    if arrived + 1 == chunk_count(command.size_bytes):
+        # Another replica may have deleted the object, if nothing held the file for a while.
+        state.changes.files.objects.append((command.digest, None))
+
+
+def _hold(
+    state: ShardState, context: Context, digest: bytes, held: HeldFile, seqs: tuple[int, ...]
+) -> None:
+    """Set the messages that have a file. Without any, the context lets it go."""
+    changes, key = state.changes.files, (context.ordinal, digest)
+    context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
+    if seqs:
+        context.meta.rows.file_bytes += 0 if digest in context.files else held.size_bytes
+        context.files[digest] = changes.held[key] = HeldFile(held.size_bytes, held.media_type, seqs)
+    else:
+        context.meta.rows.file_bytes -= held.size_bytes
+        del context.files[digest]
+        changes.held[key] = None
+        changes.released.add(digest)

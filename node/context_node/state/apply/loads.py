@@ -1,0 +1,314 @@
+"""Loads contexts: from a backup, from the archive, or as forks.
+
+Rows arrive in numbered parts, under an ordinal that no context has yet. They go to the database as
+they are, so a replica flushes before it applies a command that reads them (W5).
+
+A backup has final records. They come with the rows, many in a part, while the shard is closed to
+clients. Any other context ends with a command of its own, which also prepares its window.
+
+Invariants: a part is applied once, and only after the one before; a refused command changes
+nothing; no client sees a context before it is complete and its erasures are repeated.
+"""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import ContextExists, Stale, Unavailable, Unprocessable
+from context_node.state.api.results import Done, Put
+from context_node.state.apply import rewrites
+from context_node.state.apply.appends import note_question
+from context_node.state.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ, erase
+from context_node.state.apply.files import end_upload
+from context_node.state.apply.patched_metadata import put_rows
+from context_node.state.apply.pins import UNIT_REACH
+from context_node.state.apply.recounts import upper_bound
+from context_node.state.compaction.plan import NOTHING, compact
+from context_node.state.shard.changes import Found, LoadedBatch, StoredRows
+from context_node.state.shard.commands import (
+    EraseMessage,
+    FinishLoad,
+    PolicyRecord,
+    RestorePolicies,
+    Rules,
+    StoredMessage,
+)
+from context_node.state.shard.context import Config, Context, read_context, read_meta
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.loads import (
+    CANCELLED,
+    BeginRestore,
+    ClusterRestore,
+    ContextEnd,
+    EndRestore,
+    LoadPart,
+    LoadRows,
+    RestoreProgress,
+)
+from context_node.state.shard.past_windows import restored_record, rewrite_record
+from context_node.state.shard.policies import parse_policy
+from context_node.state.shard.retention import held
+from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
+from context_node.state.window.items import LIVE
+from context_node.state.window.preambles import NO_PREAMBLE, decode_preamble
+
+INTERRUPTED = "The copy of the context was interrupted, and nothing was created; retry."
+
+NOT_EMPTY = (
+    "The cluster has other contexts, and a restore never overwrites or merges. Restore into a new"
+    " cluster, and keep apps away from it until the restore has begun."
+)
+
+
+def load_rows(state: ShardState, command: LoadRows) -> None:
+    """Apply a part. Raises `ContextExists`, and as `waiting_load` and `_check_policy` do."""
+    part = command.part
+    if (load := waiting_load(state, part, command.start)) is None:
+        return
+    if load.context_id in state.contexts:
+        raise exists(load.context_id)
+    metas = [read_meta(batch.end.record) if batch.end else None for batch in part.batches]
+    for config in {meta.config for meta in metas if meta is not None}:
+        _check_policy(state, config)
+    state.uploads[part.name.encode()] = load
+    load.parts = part.number
+    for batch, meta in zip(part.batches, metas, strict=True):
+        if not load.ordinal:
+            load.ordinal, state.next_ordinal = state.next_ordinal, state.next_ordinal + 1
+        load.last_seq += len(batch.messages)
+        state.changes.loaded.append(LoadedBatch(load.ordinal, batch, meta))
+        state.changes.pending_bytes += batch.size_bytes()
+        for digest, number, data in batch.chunks:
+            state.changes.files.chunks.setdefault((digest, number), data)  # as in the database
+            load.chunks[digest] = number + 1
+        if batch.end is not None and meta is not None:
+            _hand_over(state, load, batch.end, meta.config)
+
+
+def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
+    """The load whose next part this is; None if it has the part. Raises `Stale` if the load has
+    ended, and `Unprocessable` after a gap."""
+    load = state.uploads.get(part.name.encode())
+    if load is None:
+        if start is None or part.number != 1:
+            raise Stale(INTERRUPTED, retry_after_s=1)
+        return replace(start, chunks={})
+    if part.number > load.parts + 1:
+        raise Unprocessable(f"Part {load.parts + 1} is missing; run the command again.")
+    return load if part.number > load.parts else None
+
+
+def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found) -> CommandOutcome:
+    """Create the context of a load. Raises `ContextExists`, `Stale` if the load has ended, and the
+    errors of `_check_policy`."""
+    if (present := state.contexts.get(command.context_id)) is not None:
+        if (known := state.known_key(present, command.key, command.rules, found)) is None:
+            raise exists(present.id)
+        return known, None
+    load, end, rows = state.uploads.get(command.name.encode()), command.completion.end, found.rows
+    if load is None or (load.context_id, load.parts) != (command.context_id, command.parts):
+        raise Stale(INTERRUPTED, retry_after_s=1)
+    assert rows is not None
+    context = read_context(end.id, load.ordinal, end.record, partial(rows.messages, load.ordinal))
+    meta = context.meta
+    _check_policy(state, meta.config)
+    meta.incarnation = state.restore.incarnation_base + index
+    if meta.rows.preamble_revision and end.preamble:
+        context.preamble = decode_preamble(end.preamble)
+        state.changes.preambles.add(context.ordinal)
+    context.files = dict(end.files)
+    _hand_over(state, load, end, meta.config)
+    # Other loads of this id end too: a backup could otherwise find two contexts with it.
+    rivals = [name for name, one in state.uploads.items() if one.parts and one.context_id == end.id]
+    for name in rivals:
+        end_upload(state, name)
+    state.contexts[end.id] = context
+    state.changes.touch(context)
+    put_rows(state, context, command.completion.patched)
+    event = Event("configured", context.id)
+    if command.base_version is None:
+        event = _finish_restored(state, context, command, rows) or event
+    else:
+        _finish_fork(state, context, command.rules, command.base_version)
+    result = Put(True, meta.version, meta.revision)
+    state.remember(context, command.key, command.rules, result)
+    return result, event
+
+
+def exists(context_id: str) -> ContextExists:
+    """The error for a load under the id of a context."""
+    return ContextExists("A context with this id exists; use another id.", id=context_id)
+
+
+def _check_policy(state: ShardState, config: Config) -> None:
+    """Raises `Unavailable` unless the shard has the named policy, with its instructions counted."""
+    if (ref := config.policy.ref) is not None and ref not in state.policies:
+        raise Unavailable(
+            f"The policy {ref!r} has not reached this shard yet; try again shortly.",
+            retry_after_s=1,
+        )
+    state.preamble(config, NO_PREAMBLE)
+
+
+def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
+    """Give the rows and files of a load to their context."""
+    files = state.changes.files
+    for digest, file in end.files:
+        files.held[load.ordinal, digest] = file
+        if digest in load.chunks:  # as at the last chunk of any upload
+            files.objects.append((digest, None))
+    files.released |= load.chunks.keys() - dict(end.files).keys()
+    load.ordinal, load.last_seq, load.chunks = 0, 0, {}
+    state.follow(config.tokenizer, None, config.policy.ref)
+
+
+def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version: int) -> None:
+    """Fit the window of an earlier time to the present settings."""
+    meta = context.meta
+    meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
+    meta.history.tokens = context.window.tokens
+    for item in context.window.items:  # The source's preview may be of another branch.
+        if item.kind == LIVE and item.role == "user" and not meta.history.preview.seq:
+            note_question(meta, item.seq, item.original)
+    outcome = compact(context.window, state.plan(context, rules))
+    state.note_rewrite(context, outcome, "fork", base_version)
+
+
+def _finish_restored(
+    state: ShardState, context: Context, command: FinishLoad, rows: StoredRows
+) -> Event | None:
+    """Record the window of a context from the archive, and repeat its erasures. Returns the event
+    of the last erasure."""
+    meta, event = context.meta, None
+    for opened in meta.opened:
+        opened.is_recorded = True
+    state.changes.add_rewrite(context, 0, restored_record(context))
+    state.changes.add_rewrite(context, meta.version, rewrite_record(context, state.limits(context)))
+    state.retention = held(state.retention, command.at_ms)
+    if command.completion.is_rebuilt:
+        _rebuild(state, context, command.rules, rows)
+    erasure = EraseMessage(context.id, command.at_ms, command.rules, meta.incarnation, 0)
+    for seq in command.completion.erasures:
+        if 1 <= seq <= meta.last_seq and not meta.tree.omits(seq):
+            erasure = replace(erasure, seq=seq, actor=command.actor)
+            event = erase(state, erasure, Found(rows=rows))[1] or event
+    return event
+
+
+def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows) -> None:
+    """Rebuild the window as by hand, from enough messages to fill it and to find the call of the
+    newest result."""
+    meta, plan = context.meta, state.plan(context, rules)
+    messages: list[StoredMessage] = []
+    tokens = size = 0
+    while (tokens <= plan.budget or len(messages) < UNIT_REACH) and size < RETURNING_BYTES_MAX:
+        end = messages[-1].seq if messages else meta.head_seq + 1
+        ranges = meta.visible().before(end, ROWS_PER_READ)
+        if not ranges or len(messages) >= plan.items_max:
+            break
+        for row in reversed(rows.messages(context.ordinal, ranges)):
+            item = rewrites.restored_item(StoredMessage(*row))
+            recount = upper_bound(item) if item.seq <= meta.history.recounted_seq else None
+            messages.append(StoredMessage(*row, recount=recount))
+            tokens, size = tokens + item.tokens, size + len(item.body)
+    window = rewrites.rebuilt(context, messages[::-1], meta.last_seq, plan)
+    meta.version += 1
+    meta.revision += 1
+    context.window.replace_items(window.items)
+    context.mark_rewritten(meta.version, 1, meta.last_seq)
+    state.note_rewrite(context, NOTHING, "rebuild", is_trimmed=True)
+
+
+# --- the restore of a backup ------------------------------------------------------------------
+
+
+def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
+    """Raises `Unprocessable` if a context was created since the leader looked, or another restore
+    runs."""
+    if state.restore.backup == command.backup:
+        return
+    if command.backup == CANCELLED:
+        end_upload(state, state.restore.backup.encode())
+        state.restore = replace(state.restore, backup=CANCELLED, is_running=True)
+        state.uploads[CANCELLED.encode()] = Upload("")
+        return
+    if state.restore.is_running:
+        raise _other_restore(state.restore.backup)
+    if state.next_ordinal != command.next_ordinal:
+        raise Unprocessable(NOT_EMPTY)
+    base = max(state.clock_ms, state.restore.incarnation_base + index)
+    state.restore = RestoreProgress(command.backup, True, base)
+    state.reached_ms = max(state.reached_ms, command.reached_ms)
+    state.uploads[command.backup.encode()] = Upload("")
+
+
+def end_restore(state: ShardState, command: EndRestore) -> CommandOutcome:
+    """Raises the errors of `is_restoring` and `waiting_load`."""
+    last = LoadPart(command.backup, command.parts + 1, [])
+    if not is_restoring(state.restore, command.backup) or not waiting_load(state, last, None):
+        return Done(), None
+    backup = "" if command.is_cancelled else command.backup
+    state.restore = replace(state.restore, backup=backup, is_running=False)
+    state.retention = held(state.retention, command.at_ms)
+    end_upload(state, command.backup.encode())
+    return Done(), Event("restored", "")
+
+
+def is_restoring(progress: RestoreProgress, backup: str) -> bool:
+    """Whether the shard waits for parts of this backup; False if it has all. Raises `Unprocessable`
+    if its restore has not begun."""
+    if progress.backup != backup:
+        raise Unprocessable("This restore has not begun; run the command again.")
+    return progress.is_running
+
+
+def check_can_restore(found: ClusterRestore, backup: str) -> None:
+    """Raises `Unprocessable` unless each shard is empty, or has the restore of this backup."""
+    others = [shard for shard in found.shards if shard.backup != backup]
+    for shard in others:
+        if shard.is_running:
+            raise _other_restore(shard.backup)
+    if any(shard.has_contexts for shard in others):
+        raise Unprocessable(NOT_EMPTY)
+
+
+def _other_restore(backup: str) -> Unprocessable:
+    """The error of a shard that is in the middle of another restore."""
+    name = backup.partition("/")[0]  # as `--name` takes it
+    text = f"The restore of {name} into this cluster is not complete. Repeat that one, or run"
+    if backup == CANCELLED:
+        text = "A cancelled restore into this cluster is not undone yet. Repeat"
+    return Unprocessable(f"{text} `contextstore backup cancel-restore`.", backup=backup)
+
+
+def restore_policies(state: ShardState, command: RestorePolicies) -> None:
+    """In the system group: add policies of a backup. Adding one again changes nothing."""
+    if state.restore.backup == command.backup:
+        return
+    if command.is_last:
+        state.restore = RestoreProgress(command.backup)
+    for record in command.records:
+        present = state.policies.get(record.name)
+        merged = record if present is None else _merged(present.record, record)
+        state.policies[record.name] = parse_policy(merged)
+        state.changes.touch_policy(merged)
+
+
+def _merged(present: PolicyRecord, restored: PolicyRecord) -> PolicyRecord:
+    """The policy of a name that the cluster and the backup both have. The cluster's settings stay,
+    unless it has deleted them. The generation is above that of any other settings, so that shards
+    copy it and contexts adopt it."""
+    if has_same_settings(present, restored):
+        return replace(restored, generation=max(present.generation, restored.generation))
+    kept, other = (restored, present) if present.deleted else (present, restored)
+    return replace(kept, generation=max(kept.generation, other.generation + 1))
+
+
+def has_same_settings(one: PolicyRecord, other: PolicyRecord) -> bool:
+    """Whether two policies differ at most in generation and times."""
+    return other == replace(
+        one,
+        generation=other.generation,
+        created_at_ms=other.created_at_ms,
+        updated_at_ms=other.updated_at_ms,
+    )

@@ -1,0 +1,111 @@
+"""Finds the commands that would hold the event loop, because they work on a long window or carry a
+large preamble (S1)."""
+
+from collections.abc import Sequence
+
+from context_node.state.apply.late_answers import unread_question
+from context_node.state.compaction.plan import free_tokens
+from context_node.state.shard.commands import (
+    AppendMessages,
+    Command,
+    CopyPolicy,
+    EraseMessage,
+    FinishLoad,
+    GrowMessage,
+    PinMessage,
+    PutConfig,
+    PutPolicyCommand,
+    RebuildWindow,
+    ReportUsage,
+    RewriteWindow,
+    StoredMessage,
+    SwitchBranch,
+    WithdrawQuotes,
+    returning,
+)
+from context_node.state.shard.context import (
+    LONG_BYTES,
+    LONG_ITEMS,
+    Context,
+    ContextMeta,
+    messages_budget,
+)
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.window import Window
+
+WindowCommand = (
+    AppendMessages
+    | EraseMessage
+    | FinishLoad
+    | GrowMessage
+    | PinMessage
+    | PutConfig
+    | RebuildWindow
+    | ReportUsage
+    | RewriteWindow
+    | SwitchBranch
+    | WithdrawQuotes
+)
+"""Commands that may work on a whole window."""
+
+LONG_PARTS = 4
+"""Number of entries above which a load counts as long, by its size."""
+
+LARGE_PREAMBLE_BYTES = 128 << 10
+
+
+def has_large_preamble(command: Command) -> bool:
+    """Whether the command sets instructions and tools above `LARGE_PREAMBLE_BYTES`."""
+    if type(command) is CopyPolicy or type(command) is PutPolicyCommand:
+        return command.record.size_bytes > LARGE_PREAMBLE_BYTES
+    if type(command) is not PutConfig or (change := command.preamble) is None:
+        return False
+    return len(change.instructions or b"") + len(change.tools or b"") > LARGE_PREAMBLE_BYTES
+
+
+def has_long_history(meta: ContextMeta) -> bool:
+    """Whether a context has enough messages for a long window."""
+    return meta.last_seq > LONG_ITEMS or meta.history.size_bytes > LONG_BYTES
+
+
+def has_long_window(state: ShardState, context: Context | None, command: WindowCommand) -> bool:
+    """Whether the command may work on more than `LONG_ITEMS` items or `LONG_BYTES`."""
+    if context is None:
+        load = state.uploads.get(command.name.encode()) if type(command) is FinishLoad else None
+        return load is not None and (load.last_seq > LONG_ITEMS or load.parts > LONG_PARTS)
+    if not has_long_history(context.meta):
+        return False
+    window = context.window
+    if type(command) is GrowMessage:
+        return _is_long(window) and _stands_inside(context.meta, command.message)
+    if type(command) is not AppendMessages:
+        return _is_long(window, returning(command))
+    if command.parent is not None and command.parent.seq != context.meta.head_seq:
+        return _is_long(window, command.parent.messages)
+    if not _is_long(window):
+        return False
+    messages, items_max = command.messages, command.rules.window_items_max
+    meta = context.meta
+    if any(_stands_inside(meta, message) for message in messages):
+        return True
+    plan = context.plan or state.build_plan(meta.config, messages_budget(meta), items_max)
+    free = free_tokens(window, plan)
+    if command.extra_tokens is not None:
+        free -= max(0, command.extra_tokens - min(meta.window.extras))
+    return window.count + len(messages) > items_max or sum([m.tokens for m in messages]) > free
+
+
+def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
+    """A message without a body is a reference, which only large commands have."""
+    size = window.size_bytes + sum([len(each.body) or LONG_BYTES for each in more])
+    return window.count + len(more) > LONG_ITEMS or size >= LONG_BYTES
+
+
+def _stands_inside(meta: ContextMeta, message: PreparedMessage) -> bool:
+    """Whether a message goes before the end of the window: a revision, or a late answer."""
+    for opened in meta.opened:
+        if opened.id == message.id:
+            return opened.seq != meta.open_seq and meta.is_visible(opened.seq)
+    answered = message.window_version
+    return answered is not None and unread_question(meta, answered) > 0

@@ -1,0 +1,424 @@
+"""The state machine of a shard: applies commands in the order of the log.
+
+Before a command is applied, the caller loads the contexts that it names (`contexts`) and looks up
+its key and message ids (`Found`). Afterwards the caller stores `changes`.
+
+Invariants: applying never fails (an error is a result) and is deterministic (the same log gives the
+same records, byte for byte); a command adds at most 1 to a context's version, and an append 1 more
+if it switches the branch.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import ApiError, Unavailable, to_result
+from context_node.state.api.results import CommandResult, Done, Put
+from context_node.state.apply.appends import append
+from context_node.state.apply.archive_positions import note_archived, use_archive
+from context_node.state.apply.checks import check_active, check_basis, conflict
+from context_node.state.apply.deltas import count_cuts, grow
+from context_node.state.apply.erasures import erase
+from context_node.state.apply.files import apply_file_command
+from context_node.state.apply.loads import (
+    begin_restore,
+    end_restore,
+    finish_load,
+    load_rows,
+    restore_policies,
+)
+from context_node.state.apply.patched_metadata import patch_message
+from context_node.state.apply.pins import pin
+from context_node.state.apply.recounts import recounted_items
+from context_node.state.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
+from context_node.state.apply.switches import (
+    carry_out_switch,
+    compacted_switch,
+    head_window,
+    switch_branch,
+)
+from context_node.state.apply.withdrawals import (
+    note_withdrawal,
+    share,
+    shared_state,
+    withdraw_quotes,
+)
+from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
+from context_node.state.shard.changes import NOTHING_FOUND, Found
+from context_node.state.shard.clock_resets import reset_times
+from context_node.state.shard.cluster_state import (
+    AdvanceEpoch,
+    MarkNode,
+    NoteBackup,
+    RaiseLevel,
+    RegisterNode,
+    SetReplication,
+)
+from context_node.state.shard.commands import (
+    AppendMessages,
+    BeginRun,
+    BeginWithdrawal,
+    Command,
+    Compare,
+    ContextCommand,
+    CopyPolicy,
+    CountCuts,
+    DeletePolicyCommand,
+    EndWithdrawals,
+    EraseMessage,
+    FailRun,
+    FinishLoad,
+    GrowMessage,
+    KeyedWrite,
+    NewHead,
+    NoteArchived,
+    PatchMessageMetadata,
+    PatchMetadataCommand,
+    PinMessage,
+    PreparedCommand,
+    Purge,
+    PutConfig,
+    PutPolicyCommand,
+    RebuildWindow,
+    Recount,
+    ReportUsage,
+    ResetClock,
+    ResetTimes,
+    RestorePolicies,
+    RewriteWindow,
+    Rules,
+    ShareContext,
+    SwitchBranch,
+    Tombstone,
+    UseArchive,
+    WithdrawQuotes,
+)
+from context_node.state.shard.context import (
+    ACTIVE,
+    TOMBSTONED,
+    Config,
+    Context,
+    RowsGone,
+    messages_budget,
+    reconfigure,
+)
+from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk
+from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows
+from context_node.state.shard.policies import (
+    changed_configs,
+    changed_metadata,
+    checked_metadata,
+    copy_policy,
+    deleted_policy,
+    first_config,
+    merge_patch,
+    numbered_policy,
+)
+from context_node.state.shard.retention import ForgetKeys, WatchRetention, watched
+from context_node.state.shard.shard_state import (
+    CommandOutcome,
+    Event,
+    ShardState,
+    compaction_event,
+)
+from context_node.state.window.preambles import NO_PREAMBLE, changed_preamble
+from context_node.state.window.window import Window
+
+
+class Machine(ShardState):
+    """Applies commands to a shard's state."""
+
+    def apply(self, index: int, command: Command, found: Found = NOTHING_FOUND) -> CommandOutcome:
+        """Apply the command of log entry `index`. Client input never makes it raise."""
+        if command.at_ms > self.clock_ms:
+            self.clock_ms = command.at_ms
+        try:
+            if self.restore.is_running and _needs_open_shard(command):
+                self.check_serves()
+            if (
+                isinstance(command, PreparedCommand)
+                and command.basis is not None
+                and (context := self.contexts.get(command.context_id)) is not None
+            ):
+                check_basis(context, command.basis)
+            if type(command) is AppendMessages:
+                return append(self, index, command, found)
+            context = (
+                self.contexts.get(command.context_id)
+                if isinstance(command, ContextCommand)
+                else None
+            )
+            before = shared_state(context)
+            outcome = self._apply_other(index, command, found)
+            if context is not None and before is not None:
+                note_withdrawal(self, index, context, before)
+            return outcome
+        except RowsGone:
+            raise  # the database is damaged; other replicas have another result
+        except ApiError as error:
+            return to_result(error), None
+
+    def _apply_other(self, index: int, command: Command, found: Found) -> CommandOutcome:
+        if isinstance(command, KeyedWrite):
+            return self._apply_keyed(command, found)
+        match command:
+            case GrowMessage():
+                return grow(self, index, command, found)
+            case CountCuts():
+                count_cuts(self, command)
+            case PutConfig():
+                return self._put(index, command, found)
+            case PatchMessageMetadata():
+                return patch_message(self, command, found)
+            case Tombstone():
+                return self._tombstone(command)
+            case Purge():
+                return self._purge(command)
+            case EraseMessage():
+                return erase(self, command, found)
+            case ShareContext():
+                share(self, command)
+            case BeginWithdrawal():
+                self.withdrawn_index = index
+            case WithdrawQuotes():
+                return Done(), withdraw_quotes(self, command)
+            case EndWithdrawals():
+                for done in command.indexes:
+                    self.withdrawals.pop(done, None)
+            case UseArchive():
+                use_archive(self, command)
+            case NoteArchived():
+                note_archived(self, command)
+                return Done(), Event("erased", "") if command.erased else None
+            case PinMessage():
+                return pin(self, command)
+            case BeginRun():
+                return begin_run(self, command), None
+            case FailRun():
+                fail_run(self, command)
+            case LoadRows():
+                load_rows(self, command)
+            case FinishLoad():
+                return finish_load(self, index, command, found)
+            case BeginRestore():
+                begin_restore(self, index, command)
+            case EndRestore():
+                return end_restore(self, command)
+            case RestorePolicies():
+                restore_policies(self, command)
+            case StoreChunk() | EndUpload() | MoveFile():
+                return apply_file_command(self, command)
+            case CopyPolicy():
+                if copy_policy(self.policies, command.record, command.sizes):
+                    self.changes.touch_policy(command.record)
+            case PutPolicyCommand():
+                return self._put_policy(command), None
+            case DeletePolicyCommand():
+                self._delete_policy(command)
+            case (
+                RegisterNode()
+                | MarkNode()
+                | SetReplication()
+                | RaiseLevel()
+                | AdvanceEpoch()
+                | NoteBackup()
+            ):
+                return self.cluster.apply(command), None
+            case WatchRetention():
+                self.retention = watched(self.retention, command)
+            case ForgetKeys():
+                self.check_serves()
+                self.keys_since_ms = max(self.keys_since_ms, command.before_ms)
+                self.changes.expired_keys.append((command.first, command.last, command.before_ms))
+            case ResetClock():
+                self.reached_ms = max(self.reached_ms, self.clock_ms)
+                self.clock_ms, self.keys_since_ms = command.at_ms, 0
+                return Done(), Event("clock_reset", "")
+            case ResetTimes():
+                context = self.existing(command)
+                reset_times(context.meta, self.clock_ms)
+                self.changes.touch(context)
+                return Done(), Event("configured", context.id)
+            case NoteCall():
+                self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
+            case RestoreEvents():
+                self.changes.restored_events.append(command)
+                self.changes.pending_bytes += EVENT_BYTES * len(command.events)
+            case Compare():
+                pass
+            case _:
+                raise AssertionError(f"no rule for {type(command).__name__}")
+        return Done(), None
+
+    def _apply_keyed(self, command: KeyedWrite, found: Found) -> CommandOutcome:
+        context = self.existing(command)
+        if (known := self.known_key(context, command.key, command.rules, found)) is not None:
+            return known, None
+        check_active(context)
+        match command:
+            case SwitchBranch():
+                result, event = switch_branch(self, context, command)
+            case PatchMetadataCommand():
+                result, event = self._patch(context, command)
+            case ReportUsage():
+                result, event = self._report_usage(context, command)
+            case RewriteWindow():
+                result, event = replace_messages(self, context, command)
+            case RebuildWindow():
+                result, event = rebuild(self, context, command)
+        self.remember(context, command.key, command.rules, result)
+        return result, event
+
+    # --- configuration and life ---------------------------------------------------------------
+
+    def _put(self, index: int, command: PutConfig, found: Found) -> CommandOutcome:
+        if command.may_create and command.context_id not in self.contexts:
+            return self._create(index, command), None
+        context = self.existing(command)
+        known = self.known_key(context, command.key, command.rules, found)
+        if known is not None:
+            return known, None
+        if command.is_override or not command.may_create:
+            check_active(context)
+        meta = context.meta
+        config, overridden = changed_configs(meta, command, self.policies)
+        metadata = changed_metadata(meta.metadata, command)
+        own = changed_preamble(
+            context.preamble, meta.config.tokenizer, command.preamble, config.tokenizer
+        )
+        is_configured = (config, overridden, own) != (
+            meta.config,
+            meta.overridden,
+            context.preamble,
+        )
+        preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
+        refilled = command.head and head_window(context, command.head)
+        # Nothing is refused from here on.
+        event, is_changed = None, is_configured or metadata != meta.metadata
+        settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
+        is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
+        if is_changed or command.recounts or refilled:
+            old, before = meta.config, messages_budget(meta)
+            is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
+            reconfigure(meta, config, preamble, is_recounted)
+            meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
+            meta.status, meta.tombstoned_at_ms = ACTIVE, None
+            self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
+            self.set_preamble(context, own)
+            context.plan = None
+            if command.head and refilled:
+                event = self._refill(context, command.head, refilled, command.rules)
+            else:
+                is_bound = _limits(config) != _limits(old) or messages_budget(meta) != before
+                is_changed = self._recount(context, command.recounts or ())
+                event = self.settle(
+                    context, command.rules, is_changed=is_changed, is_bound=is_changed or is_bound
+                )
+        result = Put(False, meta.version, meta.revision)
+        self.remember(context, command.key, command.rules, result)
+        return result, event
+
+    def _create(self, index: int, command: PutConfig) -> CommandResult:
+        config = first_config(command, self.policies)
+        own = changed_preamble(NO_PREAMBLE, "", command.preamble, config.tokenizer)
+        self.checked_preamble(config, own)
+        metadata = changed_metadata(b"{}", command)
+        context = self.create(index, command.context_id, config, own)
+        context.meta.metadata, context.meta.settings_hash = metadata, command.settings_hash
+        self.touch(context)
+        result = Put(True, context.meta.version, context.meta.revision)
+        self.remember(context, command.key, command.rules, result)
+        return result
+
+    def _refill(self, context: Context, head: NewHead, window: Window, rules: Rules) -> Event:
+        """Give a context the window that the leader has made for its new settings."""
+        if self.leave_scope(context):
+            window.replace_items([item for item in window.items if not item.sources])
+        carry_out_switch(self, context, compacted_switch(self, context, head, window, rules), rules)
+        self.touch(context)
+        return compaction_event(context)
+
+    def _recount(self, context: Context, recounts: Sequence[Recount]) -> bool:
+        """Replace the token counts of the window's items. Returns whether the cost of any item
+        changed."""
+        if not recounts:
+            return False
+        items = context.window.items
+        new = recounted_items(items, recounts)
+        if [item.tokens for item in new] == [item.tokens for item in items]:
+            return False
+        context.window.replace_items(new)
+        return True
+
+    def _patch(self, context: Context, command: PatchMetadataCommand) -> CommandOutcome:
+        meta = context.meta
+        metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
+        event = None
+        if metadata != meta.metadata:
+            meta.metadata = metadata
+            event = self.settle(context, command.rules, is_changed=False, is_bound=False)
+        return Put(False, meta.version, meta.revision), event
+
+    def _report_usage(self, context: Context, command: ReportUsage) -> CommandOutcome:
+        meta = context.meta
+        is_bound = context.calibrate(command.extra_tokens)
+        event = self.settle(context, command.rules, is_changed=False, is_bound=is_bound)
+        return Put(False, meta.version, meta.revision), event
+
+    def _tombstone(self, command: Tombstone) -> CommandOutcome:
+        context = self.existing(command)
+        if context.meta.status == TOMBSTONED:
+            return Done(), None
+        context.meta.status = TOMBSTONED
+        context.meta.tombstoned_at_ms = self.clock_ms
+        context.meta.opened = []
+        self.touch(context)
+        return Done(), Event("tombstoned", context.id)
+
+    def _purge(self, command: Purge) -> CommandOutcome:
+        context = self.existing(command, command.incarnation)
+        if command.if_expired:
+            if not self.retention.is_plausible(command.at_ms):
+                raise Unavailable("The clock has jumped.")
+            if not self.has_expired(context.meta, command.at_ms):
+                raise conflict(context, "The context has not expired.")
+        if self.restore.backup != CANCELLED:  # The next restore of the backup would repeat it.
+            self.record_erasure(context, command.actor)
+        if command.is_archived:
+            self.erasures[context.id, context.meta.incarnation] = None
+        self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)
+        del self.contexts[context.id]
+        self.changes.purge(context)
+        return Done(), Event("purged", context.id)
+
+    # --- policies -----------------------------------------------------------------------------
+
+    def _put_policy(self, command: PutPolicyCommand) -> CommandResult:
+        present = self.policies.get(command.record.name)
+        policy = numbered_policy(present, command.record, self.clock_ms)
+        generation = policy.record.generation
+        if policy is present:
+            return Put(False, generation, generation)
+        self.policies[policy.record.name] = policy
+        self.changes.touch_policy(policy.record)
+        return Put(present is None or present.record.deleted, generation, generation)
+
+    def _delete_policy(self, command: DeletePolicyCommand) -> None:
+        self.policies[command.name] = deleted_policy(
+            self.policies.get(command.name), command.name, self.clock_ms
+        )
+        self.changes.touch_policy(self.policies[command.name].record)
+
+
+def _needs_open_shard(command: Command) -> bool:
+    """Whether a running restore refuses the command. It repeats erasures itself."""
+    if isinstance(command, Purge | EraseMessage):
+        return command.actor.cause != "restore"
+    if isinstance(command, LoadRows):
+        return command.start is not None
+    return isinstance(command, ContextCommand | NoteArchived)
+
+
+def _limits(config: Config) -> tuple[object, ...]:
+    """What affects a window as it is. A new tokenizer or model does so by its `recounts`."""
+    return config.token_budget, config.trigger_ratio, config.target_ratio, config.policy

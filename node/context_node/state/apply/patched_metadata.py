@@ -1,0 +1,94 @@
+"""Patches the metadata of messages.
+
+Invariant: of the context's record only the revision and the counters of its rows change. So the
+window, its version and the context's times stay as they are.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from context_node.messages.parts import encode_json
+from context_node.state.api.errors import TooLarge, Unprocessable
+from context_node.state.api.patched_metadata import (
+    NO_MEMBERS,
+    PATCHED_BYTES_MAX,
+    PatchedRow,
+    overlaid,
+    row_bytes,
+    with_patch,
+)
+from context_node.state.api.results import Done
+from context_node.state.apply.checks import check_active, check_seq
+from context_node.state.shard.changes import Found
+from context_node.state.shard.commands import PatchMessageMetadata
+from context_node.state.shard.context import Context
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.policies import checked_metadata
+from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
+
+
+def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found) -> CommandOutcome:
+    """Apply a patch. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command, command.incarnation)
+    meta, seq = context.meta, command.seq
+    if (known := state.known_key(context, command.key, command.rules, found)) is not None:
+        return known, None
+    check_active(context)
+    check_seq(meta, seq)
+    if seq in erased_seqs(meta.history.erasures):
+        raise Unprocessable(f"Message {seq} was erased, and takes no metadata.", seq=seq)
+    row = state.changes.patched.get(context.ordinal, {}).get(seq) or found.patched.get(seq)
+    old, appended = (
+        NO_MEMBERS if row is None else row.members,
+        msgspec.json.decode(command.appended),
+    )
+    members = with_patch(appended, old, msgspec.json.decode(command.patch))
+    metadata = encode_json(overlaid(appended, members))
+    growth = row_bytes(members) - (0 if row is None else row_bytes(old))
+    event = None
+    if members != old:
+        checked_metadata(metadata, command.rules)
+        _check_size(meta.rows.patched_bytes + growth)
+        meta.revision += 1
+        meta.rows.patched_bytes += growth
+        _store(state, context, seq, members)
+        event = Event("metadata", context.id, seq, metadata=metadata)
+    state.remember(context, command.key, command.rules, Done())
+    return Done(), event
+
+
+def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
+    """Give a new context those of the rows whose messages it has, as of its present revision."""
+    meta = context.meta
+    meta.rows.patched_bytes = meta.rows.patched_revision = 0
+    for seq, _, members in rows:
+        if seq <= meta.last_seq and not meta.tree.omits(seq) and members != NO_MEMBERS:
+            meta.rows.patched_bytes += row_bytes(members)
+            _store(state, context, seq, members)
+
+
+def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
+    """Remove all members of an erased message, as of the context's present revision. The row stays,
+    so that the archive learns of it."""
+    context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
+    _store(state, context, row.seq, NO_MEMBERS)
+
+
+def _store(state: ShardState, context: Context, seq: int, members: bytes) -> None:
+    changes, meta = state.changes, context.meta
+    meta.rows.patched_revision = meta.revision
+    changes.patched.setdefault(context.ordinal, {})[seq] = PatchedRow(seq, meta.revision, members)
+    changes.pending_bytes += len(members)
+    changes.touch(context)
+
+
+def _check_size(patched_bytes: int) -> None:
+    if patched_bytes > PATCHED_BYTES_MAX:
+        raise TooLarge(
+            f"The patched metadata of all messages of this context would be {patched_bytes} bytes;"
+            f" at most {PATCHED_BYTES_MAX} are allowed. Remove some, or append large values with"
+            " their messages.",
+            field="metadata",
+            bytes=patched_bytes,
+        )

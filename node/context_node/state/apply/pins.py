@@ -1,0 +1,173 @@
+"""Pins, and the units that return to a window for a pin or for a late result.
+
+A pinned message that had left the window comes back with its unit. The leader finds the unit in the
+history with `find_unit` and sends it with the command. Only `pin` changes the context. Invariant: a
+returned call has its result or a marker (W2).
+"""
+
+from collections.abc import Container, Iterable, Sequence
+
+import msgspec
+
+from context_node.messages.parts import CALL, CALL_AND_RESULT
+from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.results import Rewritten
+from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.checks import check_active, check_seq
+from context_node.state.apply.rewrites import finish_rewrite, restored_item
+from context_node.state.compaction.plan import compact
+from context_node.state.shard.commands import PinMessage, StoredMessage
+from context_node.state.shard.context import ContextMeta
+from context_node.state.shard.shard_state import CommandOutcome, ShardState
+from context_node.state.window.items import LIVE, MARKER, Item, edited, info_decoder
+from context_node.state.window.units import Unit, is_undisturbed, link
+from context_node.state.window.window import Window, joined
+
+
+def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
+    """Pin or unpin a message. Raises an `ApiError`; the state is then unchanged."""
+    context = state.existing(command)
+    check_active(context)
+    meta = context.meta
+    check_may_pin(meta, command.seq)
+    items = context.window.items
+    own = [item for item in items if item.is_message(command.seq)]
+    if command.pinned and not own:
+        items = _with_pinned_unit(items, command.seq, command.restored)
+    elif any(item.pinned != command.pinned for item in own):
+        items = [
+            edited(item, pinned=command.pinned) if item.is_message(command.seq) else item
+            for item in items
+        ]
+    else:
+        return Rewritten(meta.version), None
+    context.window.replace_items(items)
+    context.mark_rewritten(meta.version + 1, command.seq, command.seq)
+    outcome = compact(context.window, state.plan(context, command.rules))
+    bring_back(state, context, command.restored)
+    return finish_rewrite(state, context, outcome, "pin")
+
+
+def check_may_pin(meta: ContextMeta, seq: int) -> None:
+    """Raises `MessageNotFound`, or `Unprocessable` for a hidden message or one of another
+    branch."""
+    check_seq(meta, seq)
+    if seq not in meta.branch:
+        raise Unprocessable(
+            f"Message {seq} is not on the active branch; switch to a branch that has it first.",
+            seq=seq,
+            head_seq=meta.head_seq,
+        )
+    if not meta.is_visible(seq):
+        raise Unprocessable(f"Message {seq} is hidden from the model; show it first.", seq=seq)
+
+
+def _with_pinned_unit(
+    items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
+) -> list[Item]:
+    """The items with the message `seq` pinned. It has left the window, and comes back with its
+    unit, `restored`, which replaces the parts of the unit that are still in the window."""
+    if not any(each.seq == seq for each in restored):
+        raise Stale(f"Message {seq} has just left the window.")
+    if not any(map(_has_parts, restored)):
+        raise Unprocessable(
+            f"Message {seq} cannot be pinned: it has nothing for a model, or only tool results"
+            " whose calls are not in the history.",
+            seq=seq,
+        )
+    new = with_unit(items, restored, seq)
+    if new is None:
+        raise Unprocessable(
+            f"Message {seq} cannot be pinned: other messages in the window use its tool call ids.",
+            seq=seq,
+        )
+    return new
+
+
+def _has_parts(message: StoredMessage) -> bool:
+    return len(message.skipped) < len(info_decoder.decode(message.info).parts)
+
+
+UNIT_REACH = 256
+"""Messages before and after a message that are searched for its calls and results."""
+
+
+def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
+    """The unit that holds message `seq`, or only its call `call_id`, in window order. `rows` is the
+    history around it. A message with several results may hold several units. A message that is in
+    no window comes back alone, without parts."""
+    window = joined(map(restored_item, rows))
+    by_seq = {row.seq: row for row in rows}
+    wanted: dict[int, Unit] = {}
+    for position, unit in enumerate(link(window.items).unit_of):
+        item = window.items[position]
+        if item.kind == LIVE and item.seq == seq and (not call_id or call_id in item.call_ids()):
+            wanted[id(unit)] = unit
+            if call_id:
+                break
+    positions = sorted(position for unit in wanted.values() for position in unit.positions)
+    members = [
+        window.items[position] for position in positions if window.items[position].kind == LIVE
+    ]
+    if not members and seq in by_seq:
+        parts = tuple(range(len(info_decoder.decode(by_seq[seq].info).parts)))
+        return [msgspec.structs.replace(by_seq[seq], skipped=parts)]
+    return [msgspec.structs.replace(by_seq[item.seq], skipped=item.skipped) for item in members]
+
+
+def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> dict[str, int]:
+    """By call id, the seq of the newest message that has the call. `rows` are ascending."""
+    return {
+        part.call_id: row.seq
+        for row in rows
+        for part in info_decoder.decode(row.info).parts
+        if part.kind in (CALL, CALL_AND_RESULT) and part.call_id in call_ids
+    }
+
+
+def with_unit(
+    items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
+) -> list[Item] | None:
+    """The items with a unit at its position in the history. It replaces the parts that are still in
+    the window. None if other messages use the ids of its calls."""
+    pinned = {pinned_seq, *(item.seq for item in items if item.pinned)}
+    block = _block(restored, pinned)
+    if not block:
+        return list(items)
+    gone = _find_positions(items, block)
+    rest = [item for index, item in enumerate(items) if index not in gone]
+    first = min(item.seq for item in block)
+    # Between two units, so that no result is separated from its call.
+    starts = (unit.positions[0] for unit in link(rest).units)
+    later = (index for index in starts if rest[index].kind != MARKER and rest[index].seq > first)
+    position = next(later, len(rest))
+    new = [*rest[:position], *block, *rest[position:]]
+    return new if is_undisturbed(items, new) else None
+
+
+def _block(restored: Sequence[StoredMessage], pinned: set[int]) -> list[Item]:
+    scratch = Window()
+    scratch.replace_items(
+        edited(restored_item(message, pinned=message.seq in pinned), skipped=message.skipped)
+        for message in filter(_has_parts, restored)
+    )
+    # Waiting calls never leave the window, so the calls of this unit no longer wait.
+    scratch.end_waiting()
+    return scratch.items
+
+
+def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
+    """The positions of those parts of `block` that are still in the window, and of the markers for
+    their missing results."""
+    parts = {
+        (item.seq, part) for item in block if item.kind == LIVE for part, _ in item.active_parts()
+    }
+    gone = {
+        position
+        for position, item in enumerate(items)
+        if item.kind == LIVE and any((item.seq, part) in parts for part, _ in item.active_parts())
+    }
+    left = {id(items[position]) for position in gone}
+    open_calls = [call for calls in link(items).open_calls.values() for call in calls]
+    markers = {id(call.marker) for call in open_calls if id(call.item) in left}
+    return gone | {position for position, item in enumerate(items) if id(item) in markers}

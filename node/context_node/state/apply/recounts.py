@@ -1,0 +1,57 @@
+"""Gives items the token counts that the leader has sent, after a change of the model."""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from context_node.messages.parts import encode_json
+from context_node.state.shard.commands import Recount
+from context_node.state.window.items import (
+    LIVE,
+    RECALLED,
+    SUMMARY,
+    Item,
+    edited,
+    list_item,
+    recounted_summary,
+)
+from context_node.state.window.lists import recounted_entries
+from context_node.state.window.units import discounted
+
+
+def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
+    """The items of a window with their new counts."""
+    by_seq = by_item(recounts)
+    new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
+    return discounted(new) or new
+
+
+def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
+    """The recounts by the kind and the seq of their items, in order."""
+    found: dict[tuple[int, int], list[Recount]] = {}
+    for recount in recounts:
+        found.setdefault((recount.kind, recount.seq), []).append(recount)
+    return found
+
+
+def recounted_item(item: Item, recounts: list[Recount]) -> Item:
+    """The item with its new counts. Summaries with the same seq take the counts in window order."""
+    if recounts and item.entries:
+        return list_item(recounted_entries(item.entries, recounts[0].counts))
+    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
+        return item
+    counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
+    bare_tokens = recounts[0].bare_tokens
+    if len(counts) != len(item.parts) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
+        return item
+    if item.kind == LIVE:
+        return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
+    return recounted_summary(item, recounts.pop(0).counts)
+
+
+def upper_bound(item: Item) -> Recount:
+    """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
+    parts = msgspec.json.decode(item.original)["parts"]
+    sizes = zip(parts, item.parts, strict=True)
+    counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
+    return Recount(item.kind, item.seq, counts)

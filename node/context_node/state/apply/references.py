@@ -1,0 +1,86 @@
+"""Keeps the entries of rebuilds, refills and switches small: they name messages that all replicas
+have.
+
+    data = encode_command(by_reference(command, context))
+    ...
+    command = with_messages(command, list(referred(command, context, rows)))
+
+A reference is a `StoredMessage` without a body. The command's basis makes it stale if an erasure
+or a trim changes the rows before it is applied.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import Stale
+from context_node.state.apply.checks import check_basis
+from context_node.state.shard.commands import (
+    AppendMessages,
+    Command,
+    PutConfig,
+    RebuildWindow,
+    StoredMessage,
+    SwitchBranch,
+    returning,
+)
+from context_node.state.shard.context import Context, Rows, RowsGone
+
+CARRIED_BYTES_MAX = 1 << 20
+"""Size of the messages up to which an entry has their bodies. References cost a flush."""
+
+Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
+AnyReturning = TypeVar("AnyReturning", bound=Returning)
+
+
+def has_references(command: Command) -> bool:
+    return any(not message.body for message in returning(command))
+
+
+def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
+    """The command with references, if it is large. Trimmed messages stay in it, and so do
+    those that may be open."""
+    messages = returning(command)
+    if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
+        return command
+    if context is None or command.basis is None:
+        return command
+    trimmed_seq, last_seq = (
+        context.meta.archive.trimmed_seq,
+        min(context.meta.last_seq, context.meta.sealed_seq + 1),
+    )
+    named = [
+        replace(each, body=b"", info=b"") if trimmed_seq < each.seq < last_seq else each
+        for each in messages
+    ]
+    basis = replace(command.basis, trimmed_seq=trimmed_seq)
+    return replace(with_messages(command, named), basis=basis)
+
+
+def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
+    """The `returning` messages with their bodies; none if the command is stale. `rows` has all
+    changes of earlier commands. Raises `RowsGone`."""
+    assert command.basis is not None
+    try:
+        check_basis(context, command.basis)
+    except Stale:
+        return
+    for message in returning(command):
+        if message.body:
+            yield message
+        elif found := list(rows([(message.seq, message.seq)])):
+            yield replace(message, body=found[0][1], info=found[0][2])
+        else:
+            raise RowsGone(f"The database lacks message {message.seq}.")
+
+
+def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
+    """The command with other `returning` messages."""
+    if isinstance(command, RebuildWindow):
+        return replace(command, messages=tuple(messages))
+    if isinstance(command, SwitchBranch | PutConfig):
+        assert command.head is not None
+        return replace(command, head=replace(command.head, messages=tuple(messages)))
+    assert command.parent is not None
+    return replace(command, parent=replace(command.parent, messages=tuple(messages)))

@@ -1,0 +1,442 @@
+"""Rewrites a window by hand: replaces a range or the whole window, or rebuilds it from history.
+
+The runs of a compactor, which end in such a rewrite, begin and fail here too. Each function raises
+an `ApiError` before it changes anything. docs/design/windows.md ("Rewriting") has the detailed
+rules. Invariants: history is never touched (W6), no unit is split (W2), waiting calls and the
+pinned prefix stay (W2, W3).
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+
+from context_node.state.api.errors import Unprocessable
+from context_node.state.api.results import Begun, CommandResult, Rewritten
+from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.checks import check_active, check_version, conflict
+from context_node.state.apply.recounts import recounted_item
+from context_node.state.compaction.compactors import GIVE_UP_FAILURES, begun, failed, next_run_ms
+from context_node.state.compaction.fitting import fit
+from context_node.state.compaction.lists import without_entries, without_lists
+from context_node.state.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
+from context_node.state.shard.branches import seqs_in
+from context_node.state.shard.commands import (
+    BeginRun,
+    FailRun,
+    RebuildWindow,
+    RewriteWindow,
+    StoredMessage,
+)
+from context_node.state.shard.context import Context, extra_tokens
+from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+)
+from context_node.state.window.blocks import (
+    is_copy_of_block,
+    without_blocks,
+    without_stale_blocks,
+)
+from context_node.state.window.extents import held_ranges, to_extents
+from context_node.state.window.items import (
+    LIST,
+    LIVE,
+    MARKER,
+    SYSTEM_ROLES,
+    Item,
+    info_decoder,
+    live_item,
+    position_after,
+    summary_item,
+)
+from context_node.state.window.ranges import Spans, merged, without
+from context_node.state.window.tombstones import mark_erased_results
+from context_node.state.window.units import (
+    Links,
+    find_provider_summary,
+    is_undisturbed,
+    link,
+    opens_call,
+    waiting_calls,
+)
+from context_node.state.window.window import Window, joined
+
+
+def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
+    """Replace a range of the window, or all of it, by summaries or other messages. Messages that
+    get none are hidden."""
+    version = context.meta.version + 1
+    if (covers := command.covers) is not None:
+        items = _replaced_range(context, command, covers, version)
+    else:
+        through = context.meta.head_seq if command.through_seq is None else command.through_seq
+        items, covers = _replaced_whole(context, command, through, version), (1, through)
+    is_summary = command.covers is not None and bool(command.replacement)
+    if not is_summary:  # The client wants these messages gone.
+        items = without_entries(items, covers)
+    run, hiding = context.meta.window.run, context.meta.history.hiding
+    is_of_run = run is not None and run.until_ms > 0 and run.covers == command.covers
+    # What a policy's compactor drops may still be recalled.
+    if not command.replacement and not is_of_run:
+        gone = without(context.meta.branch.between(*covers), held_ranges(to_extents(items)))
+        (hiding := hiding or Hiding()).check_room()
+        hiding = hiding.with_hidden(gone, version)
+        items = [item for item in items if without(item.quoted, gone) == list(item.quoted)]
+    before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
+    is_relisted = is_summary and plan.strategy.has_list
+    # The messages of a run may have been evicted, so that its result frees no room.
+    size = sum([each.tokens for each in command.replacement])
+    may_evict = is_of_run and size <= plan.target(context.window) // 2
+    check_result(context, without_lists(items) if is_relisted else items, may_evict=may_evict)
+    context.meta.history.hiding = hiding
+    context.window.replace_items(items)
+    if is_relisted:
+        renew_list(context.window, plan, before)
+    context.mark_replaced(version, *covers)
+    if not is_of_run:
+        context.meta.window.note_by_hand(covers)
+    # The next append may compact the rewritten window. This command compacts it only for a run,
+    # or if the named policy has a newer generation, which acts at every command.
+    outcome = NOTHING
+    if state.follows_newer_policy(context) or may_evict:
+        outcome = compact(context.window, state.plan(context, command.rules))
+    return finish_rewrite(state, context, outcome, "compact", is_trimmed=is_of_run)
+
+
+def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> CommandOutcome:
+    """Build the window again from the history."""
+    check_version(context, command.if_version)
+    plan = state.plan(context, command.rules)
+    window = rebuilt(context, command.messages, command.through_seq, plan)
+    context.window.replace_items(window.items)
+    bring_back(state, context, command.messages)
+    covers = (1, context.meta.last_seq)
+    context.mark_replaced(context.meta.version + 1, *covers)
+    context.meta.window.trimmed_for, context.meta.window.by_hand = None, ()
+    is_trimmed = bool(without(context.meta.visible().ranges, held_ranges(to_extents(window.items))))
+    is_trimmed |= any(item.cuts or item.cleared or item.stripped for item in window.items)
+    return finish_rewrite(state, context, NOTHING, "rebuild", is_trimmed=is_trimmed)
+
+
+def finish_rewrite(
+    state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
+) -> CommandOutcome:
+    """Give the rewritten window its version, and store it."""
+    context.meta.version += 1
+    state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
+    state.touch(context)
+    return Rewritten(context.meta.version), compaction_event(context)
+
+
+def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
+    """Raises `VersionConflict` if no run may begin now."""
+    context = state.existing(command)
+    check_active(context)
+    meta = context.meta
+    if next_run_ms(meta.window.run, state.clock_ms, command.per_hour) > state.clock_ms:
+        raise conflict(
+            context, "Another compaction of this context is in progress, or too many have begun."
+        )
+    meta.window.run = begun(meta.window.run, command.covers, state.clock_ms, command.until_ms)
+    if meta.window.run.failures >= GIVE_UP_FAILURES:
+        meta.window.give_up(*command.covers)
+    state.touch(context)
+    return Begun(meta.window.run.number, meta.version)
+
+
+def fail_run(state: ShardState, command: FailRun) -> None:
+    """A run that has ended already stays as it is."""
+    context = state.existing(command)
+    run = context.meta.window.run
+    if run is not None and run.until_ms and run.number == command.number:
+        context.meta.window.run = failed(run, command.error, command.retry_at_ms)
+        state.touch(context)
+
+
+_decode = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+def _replaced_range(
+    context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
+) -> list[Item]:
+    """The items with the replacement in place of the messages `covers` (inclusive)."""
+    first, last = covers
+    items, if_version = context.window.items, command.if_version
+    spans = Spans.of(items, _links(context), context.meta.head_seq)
+    if if_version is None or not 1 <= first <= last <= context.meta.last_seq:
+        spans.check_bounds(first, last)  # Otherwise a range that a switch has left is a conflict.
+    is_from_the_future = if_version is not None and if_version > context.meta.version
+    if if_version is not None and (
+        is_from_the_future or context.was_rewritten_since(if_version, first, last)
+    ):
+        raise conflict(
+            context,
+            f"A message in [{first}, {last}] was rewritten after version {if_version}; read the"
+            " window again and retry.",
+        )
+    spans.check_bounds(first, last)
+    spans.check(first, last)
+    summaries = _summaries(command.replacement, covers, version, may_be_system=False)
+    _check_self_contained(summaries, may_wait=False)
+    covered = spans.positions_inside(first, last)
+    new = _with_replacement(items, covered, summaries, first)
+    _check_undisturbed(items, new)
+    return new
+
+
+def _links(context: Context) -> Links:
+    """The links of the window. The unit of the open message waits: it stays, because the message
+    may still change."""
+    items = context.window.items
+    links = link(items)
+    for position, item in enumerate(items):
+        if item.is_message(context.meta.open_seq):
+            links.unit_of[position].waiting = True
+    return links
+
+
+def _summaries(
+    messages: Sequence[PreparedMessage],
+    covers: tuple[int, int],
+    version: int,
+    *,
+    may_be_system: bool,
+) -> list[Item]:
+    summaries = []
+    for position, message in enumerate(messages):
+        if all(part.is_unseen() for part in message.parts) or is_copy_of_block(message.fields):
+            continue
+        role, fields = message.role, message.fields
+        if role in SYSTEM_ROLES and not may_be_system:
+            # The first match is the member itself: inside a JSON string its quotes would be
+            # escaped.
+            fields = fields.replace(b'"role":"%b"' % role.encode(), b'"role":"user"', 1)
+            role = "user"
+        summaries.append(
+            summary_item(covers, fields, role, message.tokens, message.parts, (version, position))
+        )
+    return summaries
+
+
+def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
+    """Check that a replacement contains the call of each result and, unless it ends the window, the
+    result of each call: joined one by one, its items then stay unchanged and need no marker."""
+    scratch = joined(items)
+    is_marked = any(
+        call.marker is not None for calls in scratch.open_calls.values() for call in calls
+    )
+    if is_marked or (scratch.open_calls and not may_wait):
+        raise Unprocessable(
+            "replacement holds a tool call without its result; include the result, or describe the"
+            " call in a text part.",
+            field="replacement",
+        )
+    if [id(item) for item in scratch.items] != [id(item) for item in items]:
+        raise Unprocessable(
+            "replacement holds a tool result that does not follow its call; include the call, or"
+            " describe the result in a text part.",
+            field="replacement",
+        )
+
+
+def _with_replacement(
+    items: Sequence[Item], covered: set[int], summaries: Sequence[Item], first_seq: int
+) -> list[Item]:
+    position = min(covered) if covered else position_after(items, first_seq)
+    before = [item for index, item in enumerate(items[:position]) if index not in covered]
+    after = [item for index, item in enumerate(items[position:], position) if index not in covered]
+    return [*before, *summaries, *after]
+
+
+def _replaced_whole(
+    context: Context, command: RewriteWindow, through: int, version: int
+) -> list[Item]:
+    """The items with the replacement in place of all messages up to `through`.
+
+    The pinned prefix stays, but with `replace_system` system messages in the replacement replace
+    those at the beginning. Waiting calls stay too, unless the replacement contains them."""
+    check_version(context, command.if_version)
+    items = context.window.items
+    links = _links(context)
+    spans = Spans.of(items, links, context.meta.head_seq)
+    spans.check_through(through)
+    messages: Sequence[PreparedMessage] = command.replacement
+    if not command.replace_system:
+        messages = _without_present(messages, items)
+    covers = min(1, through), through
+    summaries = _summaries(messages, covers, version, may_be_system=command.replace_system)
+    given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
+    waiting = {
+        id(call.item) for call in waiting_calls(links.open_calls) if call.call_id not in given
+    }
+    waiting.update(
+        id(item)
+        for item in items
+        if item.is_message(context.meta.open_seq)
+        and not any(part.call_id in given for part in item.parts)
+    )
+    kept_waiting = {
+        id(links.unit_of[position]) for position, item in enumerate(items) if id(item) in waiting
+    }
+    covered = {
+        position
+        for position in spans.positions_inside(0, through)
+        if id(links.unit_of[position]) not in kept_waiting
+    }
+    keeps_later = any(item.seq > through and item.kind != MARKER for item in items)
+    _check_self_contained(summaries, may_wait=not keeps_later)
+    new = _with_new_prefix(items, links, covered, summaries, through)
+    _check_undisturbed(items, new)
+    return new
+
+
+def _without_present(
+    messages: Sequence[PreparedMessage], items: Sequence[Item]
+) -> Sequence[PreparedMessage]:
+    """The prepared messages without system messages that are in the pinned prefix already. Clients
+    read a window, shorten it and send it back."""
+    if not any(message.role in SYSTEM_ROLES for message in messages):
+        return messages
+    present = [
+        _decode(item.body)["parts"]
+        for item in items
+        if item.in_prefix_itself and item.role in SYSTEM_ROLES
+    ]
+    return [
+        message
+        for message in messages
+        if message.role not in SYSTEM_ROLES
+        or _decode(b"{%b}" % message.fields)["parts"] not in present
+    ]
+
+
+def _with_new_prefix(
+    items: Sequence[Item], links: Links, covered: set[int], summaries: Sequence[Item], through: int
+) -> list[Item]:
+    """Put system messages of a whole replacement where the old ones stood, and the rest where the
+    first covered item stood."""
+    systems = [item for item in summaries if item.role in SYSTEM_ROLES]
+    rest = [item for item in summaries if item.role not in SYSTEM_ROLES]
+    gone = set(covered)
+    prefix_position = 0
+    if systems:
+        old = [
+            position
+            for position, item in enumerate(items)
+            if item.role in SYSTEM_ROLES
+            and item.in_prefix_itself
+            and not item.pinned
+            and item.seq <= through
+            and len(links.unit_of[position].positions) == 1
+        ]
+        gone.update(old)
+        prefix_position = old[0] if old else 0
+    body_position = min(covered) if covered else position_after(items, through)
+    body_position = max(body_position, prefix_position)
+    result: list[Item] = []
+    for position in range(len(items) + 1):
+        if position == prefix_position:
+            result.extend(systems)
+        if position == body_position:
+            result.extend(rest)
+        if position < len(items) and position not in gone:
+            result.append(items[position])
+    return result
+
+
+def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
+    """Check that no part of the replacement pairs with a call or result outside it."""
+    if not is_undisturbed(old, new):
+        raise Unprocessable(
+            "replacement uses the id of a tool call outside it; give the calls of the replacement"
+            " other ids.",
+            field="replacement",
+        )
+
+
+def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = False) -> None:
+    """Check that a rewrite leaves more than system messages, which providers refuse alone, and fits
+    the budget unless it `may_evict`. Raises `Unprocessable`."""
+    _check_provider_summary(context.window.items, items)
+    items = without_stale_blocks(items)
+    tokens = sum(item.tokens for item in items) + extra_tokens(context.meta)
+    budget = context.meta.config.token_budget
+    items = without_lists(items)
+    had_others = any(item.role not in SYSTEM_ROLES for item in context.window.items)
+    if not items or (had_others and all(item.role in SYSTEM_ROLES for item in items)):
+        raise Unprocessable(
+            "The replacement would leave the window empty or with system messages alone; give at"
+            " least one other message.",
+            field="replacement",
+        )
+    if tokens > budget and not may_evict:
+        raise Unprocessable(
+            f"The window would hold {tokens} tokens, above its budget of {budget}; shorten the"
+            " replacement or cover more.",
+            tokens=tokens,
+            token_budget=budget,
+        )
+
+
+def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
+    """The messages before a provider's summary cost nothing, so they must leave with it (W1)."""
+    found = find_provider_summary(before)
+    if found is None or find_provider_summary(after) is not None:
+        return
+    staying = set(after)
+    if free := [item.seq for item in before[: found[0]] if not item.tokens and item in staying]:
+        raise Unprocessable(
+            f"Message {before[found[0]].seq} has a provider's summary of the messages before it."
+            f" Replace them too, from message {min(free)} on, and unpin those that are pinned.",
+            field="covers",
+            first_seq=min(free),
+        )
+
+
+def restored_item(restored: StoredMessage, *, pinned: bool = False) -> Item:
+    """The item of a message that returns from the history to the window."""
+    item = live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
+    return item if restored.recount is None else recounted_item(item, [restored.recount])
+
+
+def rebuilt(
+    context: Context,
+    messages: Sequence[StoredMessage],
+    through_seq: int,
+    plan: Plan,
+) -> Window:
+    """A new window from the pinned prefix, the first messages, a provider's summary and the
+    waiting units of the present one, `messages`, and the messages after `through_seq`."""
+    items = without_blocks(context.window.items)
+    fresh = {restored.seq for restored in messages}
+    analysis = plan.analyse(context.window)
+    first = {unit for unit in analysis.first if not unit.summary}
+    if found := find_provider_summary(items):
+        first.add(analysis.unit_of[found[0]])
+    pinned = {item.seq for item in items if item.pinned}
+    kept = [
+        item
+        for item, unit in zip(items, analysis.unit_of, strict=True)
+        if item.kind != MARKER
+        and (item.kind != LIVE or item.seq not in fresh)
+        and (item.seq > through_seq or unit.in_prefix or unit.waiting or unit in first)
+    ]
+    added = [restored_item(restored, pinned=restored.seq in pinned) for restored in messages]
+    # The leader has not read the messages that may still change. A summary may have replaced them.
+    meta, held = context.meta, merged([(item.seq, item.to_seq) for item in kept])
+    unread = max(through_seq, meta.sealed_seq, meta.history.recounted_seq) + 1
+    for seq in seqs_in(without(meta.visible().between(unread, meta.last_seq), held)):
+        added.append(restored_item(StoredMessage(*context.recent_row(seq))))
+    # The list stays behind the item before it.
+    seqs = {item: before.seq for before, item in pairwise(items) if item.kind == LIST}
+    window = joined(sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)))
+    mark_erased_results(window, added)
+    if window.waiting and not context.window.waiting and context.meta.history.hiding:
+        window.end_waiting()  # Their results are hidden, and an app must not run them again.
+    # Fitted only now: a late result must find its call.
+    return fit(window, plan)

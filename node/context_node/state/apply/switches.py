@@ -1,0 +1,183 @@
+"""Switches the active branch of a context.
+
+The leader reads the window that the context had when the new head was last its head, and sends it
+with the command. Invariants: a window has only messages of the active branch; a switch is a
+rewrite, so it is recorded. A switch to the same head hides messages, shows them again, or gives the
+window other settings.
+"""
+
+import dataclasses
+from collections.abc import Iterable
+from itertools import count
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.results import Rewritten
+from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.checks import check_guards
+from context_node.state.compaction.plan import Outcome, compact
+from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
+from context_node.state.shard.commands import NewHead, Rules, SwitchBranch
+from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.shard_state import (
+    CommandOutcome,
+    ShardState,
+    compaction_event,
+)
+from context_node.state.window.blocks import with_shared_blocks
+from context_node.state.window.extents import (
+    BodyWithInfo,
+    Edited,
+    Extent,
+    Summary,
+    held_ranges,
+    restore_items,
+)
+from context_node.state.window.items import LIVE, SUMMARY, Item, recent_info
+from context_node.state.window.ranges import Range, merged, without
+from context_node.state.window.window import Window
+
+
+class Switch(NamedTuple):
+    """A switch that was checked, with the compacted window of the new branch."""
+
+    head: NewHead
+    window: Window
+    outcome: Outcome
+    hiding: Hiding | None
+
+
+def switch_branch(state: ShardState, context: Context, command: SwitchBranch) -> CommandOutcome:
+    """Apply a switch. Raises an `ApiError`; the state is then unchanged."""
+    check_guards(command, context.meta.version, context.meta.last_seq)
+    switch = prepare_switch(state, context, command.head, command.rules, command.hiding)
+    if switch is not None:
+        carry_out_switch(state, context, switch, command.rules)
+        state.touch(context)
+    return Rewritten(context.meta.version), None if switch is None else compaction_event(context)
+
+
+def prepare_switch(
+    state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
+) -> Switch | None:
+    """The switch to `head`; None if that is the head already. Changes nothing. Raises `Stale` if
+    the command lacks the window of that branch."""
+    if head.seq == context.meta.head_seq and hiding is None:
+        return None
+    return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
+
+
+def head_window(context: Context, head: NewHead, hiding: Hiding | None = None) -> Window:
+    """The window that a command has for its head. Raises `Stale` if it lacks any of it."""
+    messages = whole_messages(context.window.items)
+    messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
+    if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
+        raise Stale("Another message has just become the head.")
+    window = Window(rewrites=head.rewrites)
+    window.extents = _with_own_summaries(head.extents, head.base_version, context.meta.version + 1)
+    items = restore_items(window.extents, messages)
+    if context.meta.sharing.received_in is not None:
+        meta = context.meta.copy()
+        meta.history.hiding = hiding or meta.history.hiding
+        items = with_shared_blocks(
+            items, context.window.items, meta.visible(head.seq, head.prompt_seq).ranges
+        )
+    window.replace_items(items)
+    return window
+
+
+def compacted_switch(
+    state: ShardState,
+    context: Context,
+    head: NewHead,
+    window: Window,
+    rules: Rules,
+    hiding: Hiding | None = None,
+) -> Switch:
+    """The switch to a `head_window`, under the present settings."""
+    plan = state.live_plan(context, rules.window_items_max)
+    outcome = compact(window, plan)
+    if head.evicted:
+        evicted = without(head.evicted, head.skipped)
+        outcome = dataclasses.replace(
+            outcome,
+            forced=plan.strategy.manual,
+            skipped=(*head.skipped, *outcome.skipped),
+            evicted=(*evicted, *outcome.evicted),
+            unsummarized=(*evicted, *outcome.unsummarized) if plan.strategy.compactor else (),
+        )
+    return Switch(head, window, outcome, hiding)
+
+
+def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
+    """Make the branch active, at the next version. `touch` must follow."""
+    meta, head, before = context.meta, switch.head, context.meta.branch
+    outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
+    told = merged([*told_ranges(context.window.items), *meta.window.unsummarized]) if stays else []
+    meta.version += 1
+    meta.history.prompt_seq, meta.window.trimmed_for = head.prompt_seq, head.trimmed_for
+    meta.history.hiding = switch.hiding or meta.history.hiding
+    if not stays:
+        meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version)
+    pins, visible = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.visible()
+    meta.tree = replace(meta.tree, pins=tuple(sorted(seq for seq in pins if seq not in visible)))
+    hidden = without(held_ranges(context.window_extents()), visible.ranges) if switch.hiding else ()
+    context.window = switch.window
+    plan = state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
+    if stays and plan.strategy.compactor:
+        # The compactor makes up for the summaries that have left, and for what is shown again.
+        kept = without(visible.ranges, without(was_visible.ranges, told))
+        settled = [*told_ranges(context.window.items), *outcome.skipped]
+        missed = without(kept, merged(settled))
+        outcome = dataclasses.replace(outcome, unsummarized=tuple(missed))
+    bring_back(state, context, head.messages)
+    # A summary in progress stays valid if both branches have all of its messages.
+    first = 1 if stays else before.shared_seq(meta.branch) + 1
+    context.mark_replaced(meta.version, first, meta.last_seq)
+    reason = "hide" if switch.hiding else "configuration" if stays else "branch"
+    state.note_rewrite(context, outcome, reason, head.base_version, head.changed_seq, hidden)
+
+
+def check_may_branch(meta: ContextMeta, parent: int) -> None:
+    """Raises `Unprocessable` if a new message behind `parent` would exceed `BRANCHES_MAX`."""
+    if parent != meta.last_seq and len(meta.tree.parents) >= BRANCHES_MAX:
+        raise Unprocessable(
+            f"This context has {BRANCHES_MAX} branches, which is the maximum. Continue behind its"
+            f" newest message, {meta.last_seq}, or append this branch to a new context.",
+            branches_max=BRANCHES_MAX,
+            last_seq=meta.last_seq,
+        )
+
+
+def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
+    """By seq, the messages that a window has as the history does. A switch need not carry them."""
+    return {
+        item.seq: (item.original, item.info())
+        for item in items
+        if item.kind == LIVE and not item.is_changed()
+    }
+
+
+def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
+    """The pinned messages of a window."""
+    return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
+
+
+def told_ranges(items: Iterable[Item]) -> list[Range]:
+    """The messages that a window has, or has a summary of."""
+    return merged((item.seq, item.to_seq) for item in items if item.kind in (LIVE, SUMMARY))
+
+
+def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
+    """Summaries from after `base_version` were made on another branch, whose records a fork of this
+    one lacks. So the record of `version` stores them."""
+    positions = count()
+    return [
+        replace(extent, origin=(version, next(positions)))
+        if type(extent) is Summary and extent.origin[0] > base_version
+        else extent
+        for extent in extents
+    ]

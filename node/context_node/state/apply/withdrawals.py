@@ -1,0 +1,62 @@
+"""Notes that a context shares quotes with others, and takes them back.
+
+Invariant: the command that takes something from a marked context also puts a `Withdrawal` into the
+state of its shard, so no failure loses it. `service/windows/withdrawals.py` carries it out.
+"""
+
+from msgspec.structs import replace
+
+from context_node.state.api.errors import Stale
+from context_node.state.compaction.plan import NOTHING
+from context_node.state.shard.commands import ShareContext, Shared, WithdrawQuotes
+from context_node.state.shard.context import Context
+from context_node.state.shard.shard_state import Event, ShardState, compaction_event
+from context_node.state.shard.sharing import Withdrawal
+
+
+def share(state: ShardState, command: ShareContext) -> None:
+    """Mark a context. No client sees that, so it gets no new revision or time."""
+    context = state.existing(command)
+    sharing = context.meta.sharing
+    if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
+        context.meta.sharing = replace(sharing, shared_in=(*sharing.shared_in, command.scope))
+        state.changes.touch(context)
+
+
+def shared_state(context: Context | None) -> object:
+    """All that decides whether the quotes of a context may stay; None if it is not marked."""
+    if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
+        return None
+    is_in_scopes = all(scope.has(meta.metadata) for scope in scopes)
+    return meta.status, len(meta.history.erasures), meta.history.hiding, is_in_scopes
+
+
+def note_withdrawal(state: ShardState, index: int, context: Context, before: object) -> None:
+    """Withdraw all quotes of a context if entry `index` has purged it, or has changed its
+    `shared_state`."""
+    if context.id not in state.contexts or shared_state(context) != before:
+        sharing = context.meta.sharing
+        state.withdrawals[index] = Withdrawal(context.id, sharing.shared_in)
+        context.meta.sharing = replace(sharing, shared_in=())
+
+
+def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
+    """Raises `Stale` if an append may bring quotes that the context must not get any more."""
+    is_late = shared.searched_index < state.withdrawn_index
+    if is_late or not state.recalls_in(context.meta, shared.scope):
+        raise Stale("Quotes of other contexts were withdrawn during the search.")
+
+
+def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
+    """Remove the blocks. That is no activity of the context, so its retention goes on."""
+    context, gone = state.existing(command), set(command.sources)
+    items = context.window.items
+    kept = [item for item in items if gone.isdisjoint([source for source, _ in item.sources])]
+    if len(kept) == len(items):
+        return None
+    context.window.replace_items(kept)
+    context.meta.version += 1
+    context.meta.revision += 1
+    state.note_rewrite(context, NOTHING, "erasure")
+    state.changes.touch(context)
+    return replace(compaction_event(context), is_withdrawal=True)

@@ -1,0 +1,192 @@
+"""Cuts the passage out of a text that has most of a query: a snippet for people, or an excerpt for
+a model.
+
+A snippet is plain text, and its matches are offsets. So no text of a message can pass for markup.
+"""
+
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from heapq import nlargest
+from typing import Final, NamedTuple
+
+from context_node.state.search.words import (
+    SINGLE,
+    UNSPACED,
+    query_terms,
+    stems,
+    stems_with_offsets,
+    terms_of,
+)
+
+SNIPPET_CHARS: Final = 200
+"""Maximum length, without the `…` at each end that is cut."""
+
+CHUNK_CHARS: Final = 8_000
+"""A long text is read in chunks of this size, so that a thread lets others run."""
+
+CHUNKS_MAX: Final = 4
+"""Number of chunks in which the best passage is searched: those with most of the query."""
+
+_LEAD_SHARE: Final = 5
+"""A fifth of a snippet is before the first match."""
+_MATCHES_PER_WORD_MAX: Final = 50
+"""In one chunk."""
+
+_SEGMENT = re.compile(r".{1,60}(?:\s|$)|.{1,60}", re.DOTALL)
+"""The unit in which a text is matched. It ends between two words if there are any."""
+_SEGMENT_CHARS = 60
+_JOINED = re.compile("[_./]")
+"""In a term of several words."""
+
+_Match = tuple[int, int, str]
+"""(start, end, term)."""
+
+
+class Snippet(NamedTuple):
+    """A passage on one line. `highlights` are ascending [start, end) in code points."""
+
+    text: str
+    highlights: list[tuple[int, int]]
+
+
+def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS) -> Snippet:
+    """The first passage of `chars` characters with the highest sum of `weights`, which are by
+    term. Without a match it is the beginning."""
+    text = " ".join(text.split())
+    start, lead = 0, chars // _LEAD_SHARE
+    if len(text) > chars:
+        reach = chars - lead - lead // 2
+        chunks = list(_chunks(text, chars))
+        if len(chunks) > CHUNKS_MAX:
+            chunks = sorted(nlargest(CHUNKS_MAX, chunks, key=lambda one: _weight(one[1], weights)))
+        passages = (_best_passage(chunk, at, weights, reach) for at, chunk in chunks)
+        _, first = max(passages, key=lambda passage: passage[0])
+        start = max(0, min(first - lead, len(text) - chars))
+        if start:
+            start = text.find(" ", start - 1, min(first, start + lead)) + 1 or start
+    end = start + chars
+    if end < len(text) and (blank := text.rfind(" ", end - lead // 2, end + 1)) > 0:
+        end = blank
+    shown = f"{'…' if start else ''}{text[start:end]}{'…' if end < len(text) else ''}"
+    highlights: list[tuple[int, int]] = []
+    for low, high, _ in _matches(shown, weights):
+        if highlights and low <= highlights[-1][1]:
+            low, high = highlights[-1][0], max(high, highlights.pop()[1])
+        highlights.append((low, high))
+    return Snippet(shown, highlights)
+
+
+def excerpt(text: str, question: str, chars: int) -> str:
+    """The passage that a model needs for a question: at most `chars` characters of a text, and `…`
+    at each end that is cut. Unlike a snippet, it keeps its lines and has the best match in its
+    middle. A short text is returned itself. Words of the question count the more, the rarer they
+    are in the text. Without a match it is the beginning."""
+    if len(text) <= chars:
+        return text
+    wanted = set(query_terms(question))
+    found = [(each.start(), wanted & _terms(stems(each[0]))) for each in _SEGMENT.finditer(text)]
+    matches = [(start, words) for start, words in found if words]
+    counts = Counter(word for _, words in matches for word in words)
+    best, middle, end = 0.0, 0, 0
+    near: Counter[str] = Counter()
+    for position, (start, words) in enumerate(matches):
+        while end < len(matches) and matches[end][0] - start <= chars // 2:
+            near.update(matches[end][1])
+            end += 1
+        weight = sum(1 / counts[word] for word in sorted(+near))
+        if weight > best:
+            rarest = min(matches[position:end], key=lambda at: min(map(counts.__getitem__, at[1])))
+            best, middle = weight, rarest[0] + _SEGMENT_CHARS // 2
+        near.subtract(words)
+    first = max(0, min(middle - chars // 2, len(text) - chars))
+    last = first + chars
+    return f"{'…' if first else ''}{text[first:last].strip('…')}{'…' if last < len(text) else ''}"
+
+
+def has_term(text: str, weights: Mapping[str, float]) -> bool:
+    """Whether a word of the text matches one of these terms."""
+    return any(_weight(chunk, weights) for _, chunk in _chunks(text, SNIPPET_CHARS))
+
+
+def _terms(found: Iterable[str]) -> set[str]:
+    return {term for stem in set(found) for term in terms_of(stem)}
+
+
+def _chunks(text: str, overlap: int) -> Iterator[tuple[int, str]]:
+    """(offset, chunk). They overlap, so that each passage is whole in one of them."""
+    for start in range(0, len(text), CHUNK_CHARS):
+        yield start, text[start : start + CHUNK_CHARS + overlap]
+
+
+def _weight(chunk: str, weights: Mapping[str, float]) -> float:
+    return sum(weights[term] for term in sorted(weights.keys() & _terms(stems(chunk))))
+
+
+def _best_passage(
+    chunk: str, offset: int, weights: Mapping[str, float], reach: int
+) -> tuple[float, int]:
+    """The weight of the best matches within `reach` characters, and the offset of the first."""
+    counts = dict.fromkeys(weights, 0)
+    matches = []
+    for match in _matches(chunk, weights):
+        counts[match[2]] += 1
+        if counts[match[2]] <= _MATCHES_PER_WORD_MAX:
+            matches.append(match)
+    found, end = (0.0, 0), 0
+    for position, (start, _, _) in enumerate(matches):
+        end = max(end, position + 1)
+        while end < len(matches) and matches[end][1] - start <= reach:
+            end += 1
+        weight = sum(map(weights.__getitem__, sorted({each[2] for each in matches[position:end]})))
+        if weight > found[0]:
+            found = weight, offset + start
+    return found
+
+
+def _matches(text: str, weights: Mapping[str, float]) -> list[_Match]:
+    words: Iterable[tuple[int, str]]
+    if (plain := text.replace("…", ".")).isascii():
+        heads = {term[:3] for term in weights}
+        words = [
+            (start, plain[start:end])
+            for start, end, stem in stems_with_offsets(plain.encode())
+            if stem[:3] in heads or plain[start + 1 : end].lower() != plain[start + 1 : end]
+        ]
+    else:
+        words = _words(text)  # Folding changes offsets, so each word is folded alone.
+    known: dict[str, list[str]] = {}
+    found = []
+    for start, word in words:
+        if word not in known:
+            # The characters of a pair are words of their own.
+            own = stems(word)[: None if word.isascii() else 1]
+            known[word] = sorted(weights.keys() & _terms(own))
+        found += [(start, start + len(word), term) for term in known[word]]
+    for term in [term for term in weights if _JOINED.search(term)]:
+        pattern = re.compile(re.escape(term), re.ASCII | re.IGNORECASE)
+        found += [(*each.span(), term) for each in pattern.finditer(text)]
+    return sorted(found)
+
+
+def _words(text: str) -> Iterator[tuple[int, str]]:
+    """(offset, word) as the text has them."""
+    for piece in _pieces().finditer(text):
+        start, (unspaced, following) = piece.start(), piece.groups()
+        if not unspaced or SINGLE.match(text, start):
+            yield start, piece[0]
+        if following:
+            yield start, unspaced + following
+
+
+@cache
+def _pieces() -> re.Pattern[str]:
+    """A word; or a character of a script without spaces and the next one, as groups."""
+    characters = map(chr, range(0x300, 0x2000))
+    marks = "".join([each for each in characters if unicodedata.category(each)[0] == "M"])
+    return re.compile(
+        rf"(?=[\w{marks}])([{UNSPACED}])(?=((?=[\w{marks}])[{UNSPACED}])?)"
+        rf"|(?:(?![{UNSPACED}])(?:[^\W_]|[{marks}\xad\u200d]))+"
+    )

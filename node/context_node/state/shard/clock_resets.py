@@ -1,0 +1,39 @@
+"""Brings the times of a shard back from the future, where a wrong clock has left them.
+
+No machine can tell whether its clock was ahead then, or is behind now. So an administrator asks for
+it. Messages keep their times, and so does the creation of a context.
+"""
+
+from typing import Final
+
+import msgspec
+
+from context_node.state.compaction.compactors import HOUR_MS
+from context_node.state.shard.context import ContextMeta
+
+SKEW_MS: Final = 30_000
+"""Difference between two clocks that is no delay of a message."""
+
+
+def is_ahead(meta: ContextMeta, now_ms: int) -> bool:
+    """Whether a context has a time in the future."""
+    times = [meta.updated_at_ms, meta.last_message_at_ms, meta.keys.since_ms]
+    if (run := meta.window.run) is not None:
+        times += [
+            run.since_ms,
+            max(run.until_ms, run.retry_at_ms) - 2 * HOUR_MS,
+        ]  # A run may last 1 h.
+    return max(times) > now_ms + SKEW_MS
+
+
+def reset_times(meta: ContextMeta, now_ms: int) -> None:
+    """Replace the future times of a context by `now_ms`. Its next summary may begin at once."""
+    meta.updated_at_ms = min(meta.updated_at_ms, now_ms)
+    meta.last_message_at_ms = min(meta.last_message_at_ms, now_ms)
+    meta.tombstoned_at_ms = meta.tombstoned_at_ms and min(meta.tombstoned_at_ms, now_ms)
+    meta.keys.since_ms = 0
+    if (run := meta.window.run) is not None:
+        meta.window.run = msgspec.structs.replace(
+            run, until_ms=0, since_ms=now_ms, count=0, retry_at_ms=0
+        )
+    meta.revision += 1

@@ -1,0 +1,260 @@
+"""The state of the system group: the nodes, the replication factor, the feature level, the
+epoch of the newest administrator, and the last backup.
+
+It does not say which node holds which shard: each shard's Raft configuration is the only source for
+that. Invariants: a node number is never given to another store, so a replica id that contains it
+cannot return on another disk; a removed store cannot join again; `epoch` and `level` never
+decrease, and every member understands `level`.
+"""
+
+import msgspec
+
+from context_node.state.api.errors import Unprocessable
+from context_node.state.api.results import CommandResult, Done, NodeNumber
+
+NODES_MAX = 1_000
+"""Maximum number of members, revision 1."""
+
+FACTOR_MAX = 9
+
+
+class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A node, present or removed."""
+
+    number: int
+    """From 1."""
+    store: str
+    """The UUID of its data directory."""
+    name: str
+    peer: str
+    """`host:port` for other nodes."""
+    client: str
+    """The URL for clients; may be empty."""
+    zone: str
+    registered_at_ms: int
+    revision: int
+    """The newest revision of the state machine that the node understands."""
+    cordoned: bool = False
+    """The node gets no new replicas."""
+    draining: bool = False
+    """All replicas are to leave the node."""
+    removed: bool = False
+    machine: str = ""
+    """The machine that it ran on last; empty if it names none."""
+
+
+class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-register/1"):
+    """Add a store to the cluster, or update its name, addresses, location and revision. The result
+    is its node number, which never changes. Refused for a revision below the feature level."""
+
+    at_ms: int
+    store: str
+    name: str
+    peer: str
+    client: str
+    zone: str
+    revision: int
+    machine: str = ""
+
+
+class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
+    """Change the flags of a node; None keeps one. `epoch` is the administrator's, 0 for none."""
+
+    at_ms: int
+    epoch: int
+    number: int
+    cordoned: bool | None = None
+    draining: bool | None = None
+    removed: bool | None = None
+
+
+class SetReplication(msgspec.Struct, frozen=True, array_like=True, tag="replication-set/1"):
+    """Set the number of voters per shard: odd, from 1 to 9. With too few nodes a shard has
+    fewer."""
+
+    at_ms: int
+    epoch: int
+    factor: int
+
+
+class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/1"):
+    """Allow commands up to revision `level`. Refused if a member does not understand them."""
+
+    at_ms: int
+    epoch: int
+    level: int
+
+
+class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
+    """Announce that the administrator of this epoch will act outside the system group.
+    Administrators of earlier epochs are refused from here on."""
+
+    at_ms: int
+    epoch: int
+
+
+class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A complete backup."""
+
+    name: str
+    started_at_ms: int
+    finished_at_ms: int
+    contexts: int
+    messages: int
+    bytes: int
+
+
+class NoteBackup(msgspec.Struct, frozen=True, array_like=True, tag="backup-note/1"):
+    """Record a complete backup, unless one that began later is recorded."""
+
+    at_ms: int
+    backup: BackupRecord
+
+
+ClusterCommand = RegisterNode | MarkNode | SetReplication | RaiseLevel | AdvanceEpoch | NoteBackup
+
+
+class ClusterState(msgspec.Struct, array_like=True):
+    """The members of the cluster, as the log of the system group defines them. Without members the
+    node was never part of a cluster."""
+
+    nodes: dict[int, NodeRecord] = {}
+    """All nodes, including removed ones, in the order of their numbers."""
+    epoch: int = 0
+    factor: int = 3
+    level: int = 1
+    """The feature level: the newest revision whose commands may be proposed."""
+    last_backup: BackupRecord | None = None
+
+    @property
+    def members(self) -> list[NodeRecord]:
+        """The nodes that were not removed, by number."""
+        return [node for node in self.nodes.values() if not node.removed]
+
+    def apply(self, command: ClusterCommand) -> CommandResult:
+        """Apply a command. Raises `ApiError`."""
+        match command:
+            case RegisterNode():
+                return self._register(command)
+            case MarkNode():
+                self._mark(command)
+            case SetReplication():
+                self._set_replication(command)
+            case RaiseLevel():
+                self._raise_level(command)
+            case AdvanceEpoch():
+                self._check_epoch(command.epoch)
+            case NoteBackup(backup=backup):
+                last = self.last_backup
+                # A time in the future must not hide all later backups.
+                if last is None or not backup.started_at_ms < last.started_at_ms <= command.at_ms:
+                    self.last_backup = backup
+        return Done()
+
+    def _register(self, command: RegisterNode) -> CommandResult:
+        revision = command.revision
+        if not self.nodes:
+            # The first node is the whole cluster, so its revision is the feature level.
+            self.level = revision
+        if revision < self.level:
+            raise Unprocessable(
+                f"Node {command.name} understands feature level {revision}, but the cluster is at"
+                f" level {self.level}; start a newer version.",
+                level=self.level,
+            )
+        known = next((node for node in self.nodes.values() if node.store == command.store), None)
+        if known is not None:
+            if known.removed:
+                raise Unprocessable(
+                    f"The store of node {known.name} was removed from this cluster; start the node"
+                    " with an empty data directory.",
+                    number=known.number,
+                )
+            self.nodes[known.number] = msgspec.structs.replace(
+                known,
+                name=command.name,
+                peer=command.peer,
+                client=command.client,
+                zone=command.zone,
+                machine=command.machine,
+                revision=revision,
+            )
+            return NodeNumber(known.number)
+        if len(self.members) >= NODES_MAX:
+            raise Unprocessable(
+                f"A cluster has at most {NODES_MAX} nodes; remove one first.", nodes=NODES_MAX
+            )
+        number = len(self.nodes) + 1
+        self.nodes[number] = NodeRecord(
+            number,
+            command.store,
+            command.name,
+            command.peer,
+            command.client,
+            command.zone,
+            command.at_ms,
+            revision=revision,
+            machine=command.machine,
+        )
+        return NodeNumber(number)
+
+    def _mark(self, command: MarkNode) -> None:
+        self._check_epoch(command.epoch)
+        node = self.nodes.get(command.number)
+        if node is None:
+            raise Unprocessable(
+                f"There is no node {command.number} in this cluster.", number=command.number
+            )
+        if node.removed and command.removed is not True:
+            raise Unprocessable(
+                f"Node {node.name} was removed and cannot return under its number.",
+                number=node.number,
+            )
+        self.nodes[command.number] = msgspec.structs.replace(
+            node,
+            cordoned=node.cordoned if command.cordoned is None else command.cordoned,
+            draining=node.draining if command.draining is None else command.draining,
+            removed=node.removed if command.removed is None else command.removed,
+        )
+
+    def _set_replication(self, command: SetReplication) -> None:
+        self._check_epoch(command.epoch)
+        if not 1 <= command.factor <= FACTOR_MAX or command.factor % 2 == 0:
+            raise Unprocessable(
+                f"The replication factor is an odd number from 1 to {FACTOR_MAX}, not"
+                f" {command.factor}.",
+                field="factor",
+            )
+        self.factor = command.factor
+
+    def _raise_level(self, command: RaiseLevel) -> None:
+        self._check_epoch(command.epoch)
+        if command.level < self.level:
+            raise Unprocessable(
+                f"The feature level is {self.level} and cannot be lowered.", level=self.level
+            )
+        behind = [node.name for node in self.members if node.revision < command.level]
+        if behind:
+            raise Unprocessable(
+                f"Feature level {command.level} needs a newer version on {', '.join(behind)};"
+                " upgrade or remove them first.",
+                nodes=behind,
+            )
+        self.level = command.level
+
+    def _check_epoch(self, epoch: int) -> None:
+        if epoch and epoch < self.epoch:
+            raise Unprocessable(
+                f"A newer administrator (epoch {self.epoch}) has taken over from epoch {epoch}.",
+                epoch=self.epoch,
+            )
+        self.epoch = max(self.epoch, epoch)
+
+    def encode(self) -> bytes:
+        """The bytes to store; empty without nodes and backups."""
+        return msgspec.msgpack.encode(self) if self.nodes or self.last_backup else b""
+
+    @staticmethod
+    def decode(data: bytes) -> "ClusterState":
+        """The inverse of `encode`."""
+        return msgspec.msgpack.decode(data, type=ClusterState) if data else ClusterState()

@@ -1,0 +1,791 @@
+"""One context: its configuration, counters and window, and the record that stores them.
+
+Invariants: `record()` and `read_context` are inverse; equal contexts have equal records, byte for
+byte (W5).
+"""
+
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Literal, NamedTuple
+from zlib import crc32
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.messages.rewrites import Rewrite, with_rewrite
+from context_node.state.api.errors import Unavailable
+from context_node.state.api.results import CommandResult
+from context_node.state.api.usage import Sums
+from context_node.state.compaction.compactors import Run, rewritten
+from context_node.state.compaction.fitting import Fitting
+from context_node.state.compaction.limits import Limits
+from context_node.state.compaction.plan import Plan
+from context_node.state.shard.branches import Branch, Tree
+from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.erasures import Erasure
+from context_node.state.shard.file_state import HeldFile
+from context_node.state.shard.hiding import Hidden, Hiding, spans
+from context_node.state.shard.index_terms import index_terms
+from context_node.state.shard.open_messages import (
+    FOLLOWER_BYTES_MAX,
+    FOLLOWERS_MAX,
+    OPEN_MS,
+    OpenMessage,
+)
+from context_node.state.shard.sharing import NOT_SHARING, Sharing
+from context_node.state.window.extents import (
+    Extent,
+    add_extents,
+    drop_last,
+    extents_between,
+    held_ranges,
+    restore_items,
+    shared_blocks,
+    to_extents,
+    without_shared,
+)
+from context_node.state.window.items import Item, info_decoder
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
+from context_node.state.window.ranges import Range, merged, without
+from context_node.state.window.window import Totals, UnloadedPrefix, Window
+
+ACTIVE, TOMBSTONED = 0, 1
+
+LONG_ITEMS, STEP_ITEMS = 1_000, 200
+"""Number of items above which work on a window is done in steps or in a thread, and the size of a
+step. Reading one item takes 20 to 60 microseconds."""
+LONG_BYTES = 4 << 20
+"""Size above which a command works on a window in a thread, however few items it has."""
+
+Status = Literal["active", "tombstoned"]
+STATUSES: tuple[Status, ...] = ("active", "tombstoned")
+
+
+class Config(msgspec.Struct, frozen=True, array_like=True):
+    """The resolved configuration. `resolve_ratios` derives omitted ratios."""
+
+    token_budget: int
+    trigger_ratio: float | None
+    target_ratio: float | None
+    policy: PolicySpec
+    tokenizer: str
+    model: str = ""
+    has_own_budget: bool = False
+    """Whether a request or a policy set the budget. If not, it follows the model."""
+    has_own_tokenizer: bool = False
+    """The same for the tokenizer."""
+    alias: str = ""
+    """The app's own name for `model`, if it has one. The API calls that `model`, and the real name
+    `model_family`."""
+    opening_tokens: int = 0
+    """What the model's chat template adds to every prompt."""
+    retention: str = ""
+    """Its own; see `retention.py`."""
+
+
+class Preview(msgspec.Struct, frozen=True, array_like=True):
+    """The start of a context's first question, as a name for a chat without a title. Without one,
+    as after its erasure, the next question gives it."""
+
+    text: str = ""
+    seq: int = 0
+    """The message that gave the text; 0 if none has."""
+
+    @property
+    def made_from(self) -> tuple[Range, ...]:
+        return ((self.seq, self.seq),)
+
+
+class HistoryMeta(msgspec.Struct, array_like=True):
+    """What follows from a context's messages. A copy of the messages keeps it."""
+
+    size_bytes: int = 0
+    """Size of all messages as JSON and of the records of all rewrites, which have the summaries.
+    It includes what is only in the archive."""
+    tokens: int = 0
+    """The tokens of all messages. A fork begins with those of its first window."""
+    usage: Sums = ()
+    """Of its own messages on all branches. A fork begins without any."""
+    prompt_seq: int = 0
+    """The last message of the active branch before the first one that is not a system message.
+    Messages without anything for a model do not count."""
+    recounted_seq: int = 0
+    """The newest message at the last change of the model. Messages up to here have the token counts
+    of another model in the history, and so may past windows."""
+    grown_seq: int = 0
+    """The newest message that was ever replaced."""
+    overlapped_seq: int = 0
+    """The same for those that were replaced behind a newer one."""
+    questions: tuple[tuple[int, int], ...] = ()
+    """(seq, version) of the newest messages that a user has written; see `late_answers`."""
+    erasures: tuple[Erasure, ...] = ()
+    erased_version: int = 0
+    """The context's version after its last erasure."""
+    provider_summaries: tuple[int, ...] = ()
+    """The messages with a provider's own summary, which the erasure of an earlier one removes."""
+    preview: Preview = Preview()
+    hiding: Hiding | None = None
+
+
+EARLIER_EXTRAS_MAX = 3
+
+
+class WindowMeta(msgspec.Struct, array_like=True):
+    """How a context's window is fitted to its budget."""
+
+    tokens: int = 0
+    """The tokens of the stored window."""
+    policy_generation: int = 0
+    """The generation of its named policy that last compacted the window."""
+    extras: tuple[int, int, int] = (0, 0, 0)
+    """The last three reports of `ReportUsage`; see `calibration`."""
+    run: Run | None = None
+    """The newest run of the external compactor, if there was one."""
+    preamble: PreambleInfo = PreambleInfo()
+    """Of the instructions and tools in force: its own, or those of its policy."""
+    unsummarized: tuple[Range, ...] = ()
+    """Messages that were evicted before the external compactor had replaced them, ascending."""
+    trimmed_for: Limits | None = None
+    """Those of the last compaction; None if the window has lost nothing to one."""
+    by_hand: tuple[Range, ...] = ()
+    """The messages that a client has replaced, ascending. A refill does not bring them back."""
+    earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
+    """The `extras` of other models and preambles, for when these return; the newest last."""
+
+    def note_by_hand(self, covers: Range) -> None:
+        """A client has replaced these messages."""
+        ranges = merged([*self.by_hand, covers])
+        if len(ranges) > REWRITTEN_MAX:
+            ranges[:2] = [(ranges[0][0], ranges[1][1])]
+        self.by_hand = tuple(ranges)
+
+    def give_up(self, first: int, last: int) -> None:
+        """The compactor need not read the messages [first, last] from the history any more."""
+        self.unsummarized = tuple(without(self.unsummarized, [(first, last)]))
+
+
+class KeyRange(msgspec.Struct, array_like=True):
+    """Which idempotency keys of a context are valid. Keys are numbered. Those with a number below
+    `first`, or from before `since_ms`, are forgotten for good, even if the settings change."""
+
+    newest: int = 0
+    first: int = 1
+    since_ms: int = 0
+
+
+class ArchivePosition(msgspec.Struct, array_like=True):
+    """How much of a context an archive has."""
+
+    epoch: int = 0
+    """Which archive: the shard's present one if the epochs are equal. See `archived_upto`."""
+    seq: int = 0
+    """The archive has the messages up to here."""
+    revision: int = 0
+    """The archive has the record of this revision."""
+    trimmed_seq: int = 0
+    """Messages up to here are only in the archive, except those in the window."""
+
+
+class SideRows(msgspec.Struct, array_like=True):
+    """The rows that a context has besides its messages. Backups and the archive copy them again
+    when these numbers change."""
+
+    preamble_revision: int = 0
+    """The revision that last changed its own preamble; 0 if it never had one."""
+    patched_revision: int = 0
+    """The revision that last patched the metadata of a message; 0 if none did."""
+    patched_bytes: int = 0
+    """Size of the rows with that metadata."""
+    file_changes: int = 0
+    """How often it has got or lost a file."""
+    file_bytes: int = 0
+    """Size of its files, each counted once."""
+
+
+class ContextMeta(msgspec.Struct, array_like=True):
+    """The part of a record that can be read without the window. Lists of contexts need no more.
+
+    A fork or a restore keeps or resets each group as a whole where it can, so that a new field of
+    a group needs no rule of its own. The groups change in place: see `copy`."""
+
+    incarnation: int
+    config: Config
+    created_at_ms: int
+    updated_at_ms: int
+    last_message_at_ms: int
+    """The latest `inserted_at` of its messages; before the first, when the context was created."""
+    status: int = ACTIVE
+    tombstoned_at_ms: int | None = None
+    metadata: bytes = b"{}"
+    version: int = 0
+    revision: int = 0
+    last_seq: int = 0
+    tree: Tree = Tree()
+    history: HistoryMeta = msgspec.field(default_factory=HistoryMeta)
+    window: WindowMeta = msgspec.field(default_factory=WindowMeta)
+    opened: list[OpenMessage] = []
+    """Ascending. Some may have timed out."""
+    keys: KeyRange = msgspec.field(default_factory=KeyRange)
+    archive: ArchivePosition = msgspec.field(default_factory=ArchivePosition)
+    rows: SideRows = msgspec.field(default_factory=SideRows)
+    sharing: Sharing = NOT_SHARING
+    overridden: Config | None = None
+    """Its own configuration, while `config` has the settings of a call."""
+    settings_hash: str = ""
+    """The name that a call has given to the settings in force; empty if none has."""
+
+    def copy(self) -> "ContextMeta":
+        """A record that shares no group with this one."""
+        groups = "history", "window", "keys", "archive", "rows"
+        opened = [replace(each) for each in self.opened]
+        return replace(
+            self, opened=opened, **{name: replace(getattr(self, name)) for name in groups}
+        )
+
+    @property
+    def head_seq(self) -> int:
+        """The last message of the active branch; 0 if it has none."""
+        return self.last_seq if self.tree.head is None else self.tree.head
+
+    @property
+    def branch(self) -> Branch:
+        """The active branch."""
+        return self.tree.branch(self.head_seq)
+
+    def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
+        """What is hidden from the model on the branch with this `prompt_seq`; by default on the
+        active one."""
+        history = self.history
+        if history.hiding is None:
+            return []
+        prompt_seq = history.prompt_seq if prompt_seq is None else prompt_seq
+        return history.hiding.on_branch(prompt_seq, history.provider_summaries)
+
+    def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
+        """The messages of a branch that the model may get; by default of the active one."""
+        branch = self.branch if head is None else self.tree.branch(head)
+        return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
+
+    def is_visible(self, seq: int) -> bool:
+        """Whether `visible` has a message. Quick for the newest one."""
+        is_head = seq == self.head_seq and self.history.hiding is None
+        return is_head or seq in self.visible()
+
+    @property
+    def sealed_seq(self) -> int:
+        """Messages up to here never change again."""
+        return self.opened[0].seq - 1 if self.opened else self.last_seq
+
+    @property
+    def stable_seq(self) -> int:
+        """The newest message that only a rewrite changes in the window."""
+        return self.last_seq - bool(self.open_seq)
+
+    @property
+    def open_seq(self) -> int:
+        """The newest message if it is open and ends the window; else 0. Its saves are no
+        rewrites."""
+        if not self.opened or (last := self.opened[-1]).is_late or self.tree.head is not None:
+            return 0
+        return last.seq if last.seq == self.last_seq else 0
+
+    @property
+    def seals_at_ms(self) -> int | None:
+        """When `sealed_seq` grows by a timeout; None if it cannot."""
+        first = self.opened[0] if self.opened else None
+        return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
+
+    def open_message(self, seq: int, now_ms: int = 0) -> OpenMessage | None:
+        """Message `seq` if it is open, and has not timed out by `now_ms`."""
+        for each in self.opened:
+            if each.seq == seq and not each.has_timed_out(self.last_seq, now_ms):
+                return each
+        return None
+
+
+def extra_tokens(meta: ContextMeta) -> int:
+    """What providers count more than the messages of the window."""
+    return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
+
+
+def opening_tokens(config: Config) -> int:
+    """The room for the chat template's own text: at most half of the budget."""
+    return min(config.opening_tokens, config.token_budget // 2)
+
+
+def calibration(meta: ContextMeta) -> int:
+    """What providers count more than the store: tools that it does not know, and errors of its
+    counts. It is the median of three reports, so that one wrong report changes nothing, and at most
+    `calibration_max`."""
+    bound = calibration_max(meta)
+    return max(-bound, min(bound, sorted(meta.window.extras)[1]))
+
+
+def calibration_max(meta: ContextMeta) -> int:
+    """Half of what the preamble leaves of the budget."""
+    return (
+        max(
+            0,
+            meta.config.token_budget
+            - meta.window.preamble.sizes.tokens
+            - opening_tokens(meta.config),
+        )
+        // 2
+    )
+
+
+def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
+    """Put a preamble in force. If it is another one and there are messages, the command must
+    rewrite the window (`PreambleInfo.version`)."""
+    old, digest = meta.window.preamble, preamble.digest()
+    # Earlier reports may contain what the preamble now adds, or the error of what it drops.
+    step = abs(preamble.sizes.tokens - old.sizes.tokens)
+    first, second, third = (extra - max(-step, min(step, extra)) for extra in meta.window.extras)
+    meta.window.extras = first, second, third
+    is_same = digest == old.digest or not meta.last_seq
+    meta.window.preamble = PreambleInfo(digest, preamble.sizes, old.version if is_same else None)
+
+
+def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recounted: bool) -> None:
+    """Put a configuration and its preamble in force. `is_recounted`: whether messages have other
+    token counts with it."""
+    window, before, extras = meta.window, _counted_with(meta), meta.window.extras
+    if is_recounted:
+        window.extras = (0, 0, 0)  # they belong to the old counts
+        meta.history.recounted_seq = meta.last_seq
+    meta.config = config
+    adopt_preamble(meta, preamble)
+    if (now := _counted_with(meta)) != before:
+        earlier = dict(window.earlier_extras)
+        window.extras = earlier.pop(now, window.extras)
+        earlier |= {before: extras} if any(extras) else {}
+        window.earlier_extras = tuple(earlier.items())[-EARLIER_EXTRAS_MAX:]
+
+
+def _counted_with(meta: ContextMeta) -> int:
+    """A checksum of the settings on which the error of the window's count depends."""
+    named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
+    return crc32(named + meta.window.preamble.digest)
+
+
+def messages_budget(meta: ContextMeta) -> int:
+    """What the budget leaves for the messages of the window, by its own counts."""
+    return meta.config.token_budget - extra_tokens(meta)
+
+
+class WindowRecord(msgspec.Struct, array_like=True):
+    """The window in a record. `rewritten` lists the (version, from_seq, to_seq) of rewrites by
+    hand, newest last; rewrites before version `rewritten_floor` are forgotten."""
+
+    extents: list[Extent]
+    stable_seq: int
+    stable_count: int
+    rewritten_version: int
+    forced: bool
+    rewritten: list[tuple[int, int, int]]
+    rewritten_floor: int
+    closed: Totals
+    """Of the first items that stay unloaded when the context is read."""
+    prefix_hash: bytes
+    rewrites: tuple[Rewrite, ...] = ()
+
+
+class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A message id, kept until purge: the seq and the result's version and estimate."""
+
+    seq: int
+    version: int
+    estimate: int
+    digest: bytes
+    """The digest of the message, and what `message_ids.with_former` adds if it has replaced
+    others."""
+
+
+class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
+    """A message with its JSON body, its encoded `Info`, and the row of its id if it has one."""
+
+    body: bytes
+    info: bytes
+    id_row: IdRow | None
+
+
+class Record(msgspec.Struct, array_like=True):
+    """A context as the database and the archive store it."""
+
+    meta: ContextMeta
+    window: msgspec.Raw
+    unsealed: Sequence[CopiedMessage] = ()
+    """The messages after `sealed_seq`. Only in an archive, which has no rows for them."""
+
+
+class DecodedRecord(NamedTuple):
+    """A `Record` with its window decoded."""
+
+    meta: ContextMeta
+    window: WindowRecord
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_records = msgspec.msgpack.Decoder(Record)
+_windows = msgspec.msgpack.Decoder(WindowRecord)
+
+MessageRow = tuple[int, bytes, bytes]
+"""A message to store: its key (`rowid`), its body and its encoded `Info`."""
+
+BodyRow = tuple[int, bytes]
+"""(seq, body as JSON) of a message. A plain tuple, as SQLite returns it."""
+
+BodyInfoRow = tuple[int, bytes, bytes]
+"""(seq, body as JSON, packed `Info`) of a message. A plain tuple, as SQLite returns it."""
+
+Rows = Callable[[list[Range]], Iterable[BodyInfoRow]]
+"""Reads messages by ranges of seq (inclusive, ascending)."""
+
+SEQ_BITS = 32
+SEQ_MASK = (1 << SEQ_BITS) - 1
+
+
+def rowid(ordinal: int, seq: int) -> int:
+    """The key of a message in its shard. It keeps the messages of a context together."""
+    return ordinal << SEQ_BITS | seq
+
+
+CONTEXT_BYTES = 1024
+"""What a context counts for its id and its record; see `context_size_bytes`."""
+
+HISTORY_TOKENS_MAX = 2**53 - 1
+"""Where `HistoryMeta.tokens` stops. Clients may give any count, and the database has 64 bits."""
+
+REWRITTEN_MAX = 256
+"""Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
+before the oldest is a conflict."""
+
+
+class KeyRow(msgspec.Struct, frozen=True, array_like=True):
+    """An idempotency key: its number in the context, its command time, the digest of the request
+    and the result."""
+
+    number: int
+    at_ms: int
+    digest: bytes
+    result: CommandResult
+
+
+class Recounted(NamedTuple):
+    """What the last read for a model that takes less has counted, for the next such read."""
+
+    model: str
+    digest: bytes
+    """Of the preamble that has these `sizes`."""
+    sizes: Sizes
+    items: dict[Item, Item]
+    """The window's items, and the same as the model counts them."""
+    fitting: Fitting | None = None
+
+
+class Epoch(NamedTuple):
+    """While a context's epoch is the same, the first `sealed_count` items of its window have only
+    grown at their end. All replicas agree on it, also after a restart."""
+
+    incarnation: int
+    rewritten_version: int
+
+
+@dataclass(slots=True, eq=False)
+class Context:
+    """A context in memory. `fresh_ids`, `fresh_keys` and `tail` hold rows that are applied but not
+    yet in the database. `tail` also has all messages from the first open one on."""
+
+    id: str
+    ordinal: int
+    meta: ContextMeta
+    window: Window
+    rewritten: list[tuple[int, int, int]] = field(default_factory=list)
+    rewritten_floor: int = 0
+    fresh_ids: dict[str, IdRow] = field(default_factory=dict)
+    fresh_keys: dict[str, KeyRow] = field(default_factory=dict)
+    tail: list[MessageRow] = field(default_factory=list)
+    fitted: Fitting | None = None
+    """The window of the last read with another budget, for the next such read."""
+    recounted: Recounted | None = None
+    plan: Plan | None = None
+    preamble: Preamble = NO_PREAMBLE
+    """Its own instructions and tools. They have a row of their own."""
+    files: dict[bytes, HeldFile] = field(default_factory=dict)
+    """The files of its messages, by digest. They have rows of their own."""
+    _terms: tuple[bytes, frozenset[int]] | None = None
+
+    @property
+    def status(self) -> Status:
+        return STATUSES[self.meta.status]
+
+    @property
+    def size_bytes(self) -> int:
+        return context_size_bytes(self.meta, self.preamble)
+
+    @property
+    def epoch(self) -> Epoch:
+        return Epoch(self.meta.incarnation, self.window.rewritten_version)
+
+    @property
+    def sealed_count(self) -> int:
+        """The number of the window's first items that stay as they are during this `epoch`."""
+        return self.window.sealed_count(self.meta.open_seq)
+
+    @property
+    def tail_from(self) -> int:
+        """The seq of the first message in `tail`; `last_seq + 1` if it is empty."""
+        return self.meta.last_seq - len(self.tail) + 1
+
+    @property
+    def cold_seq(self) -> int:
+        """Messages up to here must be read from the archive."""
+        return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))
+
+    def recent_row(self, seq: int) -> BodyInfoRow:
+        """A message of `tail`."""
+        return seq, *self.tail[seq - self.tail_from][1:]
+
+    def seal_overdue(self, now_ms: int) -> None:
+        """Seal the messages that have timed out, or that too much follows."""
+        meta, first, size = self.meta, self.meta.last_seq, 0
+        while first > max(meta.sealed_seq, meta.last_seq - FOLLOWERS_MAX):
+            if (size := size + len(self.recent_row(first)[1])) > FOLLOWER_BYTES_MAX:
+                break
+            first -= 1
+        meta.opened = [
+            each
+            for each in meta.opened
+            if each.seq >= first and not each.has_timed_out(meta.last_seq, now_ms)
+        ]
+
+    def index_terms(self) -> frozenset[int]:
+        """Its terms in the index of lists. They are cached while their inputs stay."""
+        meta, known = self.meta, self._terms
+        if known is None or known[0] is not meta.metadata:
+            known = self._terms = meta.metadata, index_terms(self.id, meta.metadata)
+        return known[1]
+
+    def note_stored(self) -> None:
+        """The database has all changes of the context."""
+        self.fresh_ids.clear()
+        self.fresh_keys.clear()
+        del self.tail[: len(self.tail) - (self.meta.last_seq - self.meta.sealed_seq)]
+        self.window.stored_count = self.window.closed_count
+
+    def calibrate(self, extra_tokens: int) -> bool:
+        """Note a report; see `calibration`. Returns whether it changes the room for messages."""
+        before, window = messages_budget(self.meta), self.meta.window
+        window.extras = (*window.extras[1:], extra_tokens)
+        is_changed = messages_budget(self.meta) != before
+        self.plan = None if is_changed else self.plan
+        return is_changed
+
+    def mark_stable(self) -> None:
+        """Mark the present items as the prefix that stays until the next rewrite. It ends before
+        the open message, which may still change."""
+        self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
+
+    def mark_grown(self, version: int, seq: int) -> None:
+        """Remember that message `seq` was replaced at this version. Only the last time counts."""
+        if self.rewritten and self.rewritten[-1][1:] == (seq, seq):
+            self.rewritten.pop()
+        self.mark_rewritten(version, seq, seq)
+
+    def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
+        """Remember a rewrite of this range by hand at this version."""
+        self.rewritten.append((version, from_seq, to_seq))
+        if len(self.rewritten) > REWRITTEN_MAX:
+            self.rewritten_floor = self.rewritten.pop(0)[0]
+
+    def mark_replaced(self, version: int, from_seq: int, to_seq: int) -> None:
+        """As `mark_rewritten`, and end a run of the compactor for any of these messages."""
+        self.mark_rewritten(version, from_seq, to_seq)
+        self.meta.window.run = rewritten(self.meta.window.run, (from_seq, to_seq))
+        self.meta.window.give_up(from_seq, to_seq)
+
+    def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
+        """Whether an item of the range was rewritten by hand after `version`. True if that is
+        forgotten."""
+        if version < self.rewritten_floor:
+            return True
+        return any(
+            at > version and first <= to_seq and last >= from_seq
+            for at, first, last in self.rewritten
+        )
+
+    def note_joined(self, count_before: int, left: int = 0) -> None:
+        """Extend the window's extents by the items that joined at the end, so that a record needs
+        no pass over the window between rewrites. `left` items had left the end before."""
+        if (extents := self.window.extents) is not None:
+            drop_last(extents, left)
+            add_extents(extents, self.window.items_from(count_before))
+
+    def window_extents(self) -> list[Extent]:
+        """The extents of the window's items, cached until the next rewrite."""
+        if self.window.extents is None:
+            self.window.extents = to_extents(self.window.items)
+        return self.window.extents
+
+    def unload_prefix(self, rows: Rows) -> None:
+        """Drop from memory what an append does not need, as far as `rows` can read it again."""
+        self.fitted = self.recounted = None
+        self.window.unload_closed(self.meta.open_seq)
+        self.window.release(partial(_read_items, self.window_extents(), rows))
+
+    def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
+        """The bytes to store. `unsealed` is for an archive."""
+        self.meta.window.tokens = self.window.tokens
+        window = self.window
+        stored = WindowRecord(
+            self.window_extents(),
+            window.stable_seq,
+            window.stable_count,
+            window.rewritten_version,
+            window.forced,
+            self.rewritten,
+            self.rewritten_floor,
+            window.closed_totals(self.meta.open_seq),
+            window.prefix_hash(),
+            window.rewrites,
+        )
+        return encode_record(self.meta, stored, unsealed)
+
+
+def encode_record(
+    meta: ContextMeta, window: WindowRecord, unsealed: Sequence[CopiedMessage] = ()
+) -> bytes:
+    """The inverse of `read_record`."""
+    return _encode(Record(meta, msgspec.Raw(_encode(window)), unsealed))
+
+
+def exported_record(record: bytes) -> bytes:
+    """A record for a backup or the archive: without the quotes of other contexts, which an erasure
+    could not find there."""
+    stored = _records.decode(record)
+    meta, sharing = stored.meta, stored.meta.sharing
+    if sharing == NOT_SHARING:
+        return record
+    window = _windows.decode(stored.window)
+    meta.sharing = Sharing(received_seq=sharing.received_seq)
+    if blocks := shared_blocks(window.extents):
+        meta.window.tokens -= sum([block.tokens for block in blocks])
+        window.extents, window.stable_count = without_shared(window.extents, window.stable_count)
+        window.closed, window.prefix_hash = Totals(), b""
+        window.rewrites = with_rewrite(window.rewrites, Rewrite(0, meta.last_seq, meta.version))
+    return encode_record(meta, window, stored.unsealed)
+
+
+def saved_tokens(meta: ContextMeta) -> int:
+    """By how many tokens the stored window is shorter than the history."""
+    return max(0, meta.history.tokens - meta.window.tokens)
+
+
+def is_over_budget(meta: ContextMeta) -> bool:
+    """Whether the stored window of an active context exceeds its budget."""
+    return meta.status == ACTIVE and meta.window.tokens > messages_budget(meta)
+
+
+def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
+    """The size of a context with its `own` preamble, for storage limits and metrics. It is that of
+    one uncompressed copy, so all replicas agree on it, and a restore keeps it."""
+    settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
+    return (
+        CONTEXT_BYTES
+        + meta.rows.patched_bytes
+        + meta.history.size_bytes
+        + meta.rows.file_bytes
+        + sum(map(len, (*settings, *filter(None, own.overridden))))
+    )
+
+
+def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:
+    """The newest message that the shard's present archive has confirmed; 0 without one."""
+    return meta.archive.seq if meta.archive.epoch == archive_epoch else 0
+
+
+def read_meta(record: bytes) -> ContextMeta:
+    """The configuration and counters in a record."""
+    return _records.decode(record).meta
+
+
+def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
+    """The last messages in an archived record. Raises `msgspec.MsgspecError`."""
+    return _records.decode(record).unsealed
+
+
+def read_record(record: bytes) -> DecodedRecord:
+    """Decode a whole record. Raises `msgspec.MsgspecError`."""
+    stored = _records.decode(record)
+    return DecodedRecord(stored.meta, _windows.decode(stored.window))
+
+
+class RowsGone(Unavailable):
+    """The messages of an unloaded prefix are no longer stored: a reader has kept its context while
+    that left memory and changed."""
+
+
+def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Context:
+    """Read a stored context. The closed items of its window stay unloaded: `rows` reads them when
+    they are needed."""
+    meta, stored = read_record(record)
+    read = partial(_read_items, stored.extents, rows)
+    window = Window(
+        read(stored.closed.count, sys.maxsize),
+        UnloadedPrefix(stored.closed, read=read),
+        stable_seq=stored.stable_seq,
+        stable_count=stored.stable_count,
+        rewritten_version=stored.rewritten_version,
+        rewrites=stored.rewrites,
+        forced=stored.forced,
+        stable_digest=stored.prefix_hash,
+        extents=stored.extents,
+        closed_count=stored.closed.count,
+        stored_count=stored.closed.count,
+    )
+    window.retotal()
+    context = Context(context_id, ordinal, meta, window, stored.rewritten, stored.rewritten_floor)
+    if meta.opened:
+        unsealed = rows([(meta.sealed_seq + 1, meta.last_seq)])
+        context.tail = [(rowid(ordinal, seq), body, info) for seq, body, info in unsealed]
+        if context.tail_from > meta.sealed_seq + 1:
+            raise RowsGone("The database lacks an open message.")
+    return context
+
+
+class WindowLoad:
+    """Reads the unloaded items of one context's long window. The context may change between two
+    steps, or leave memory."""
+
+    def __init__(self) -> None:
+        self._epoch: Epoch | None = None
+        self._items: list[Item] = []
+        """The first ones of the window in that epoch."""
+
+    def step(self, context: Context) -> bool:
+        """Returns whether `context.window.items` has at most `LONG_ITEMS` left to read. Raises
+        `RowsGone`."""
+        window, unloaded = context.window, context.window.unloaded
+        if context.epoch != self._epoch:
+            self._epoch, self._items = context.epoch, []
+        if not self._items and unloaded.unread_count <= LONG_ITEMS:
+            return True
+        if (start := len(self._items)) < unloaded.unread_count:
+            assert unloaded.read is not None
+            self._items += unloaded.read(start, min(start + STEP_ITEMS, unloaded.unread_count))
+        if len(self._items) < unloaded.unread_count:
+            return False
+        window.unloaded = unloaded.with_first(self._items)
+        return True
+
+
+def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
+    """The items at the positions [start, stop). Raises `RowsGone`."""
+    wanted = extents_between(extents, start, stop)
+    ranges = held_ranges(wanted)
+    messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges)}
+    if len(messages) < sum([last - first + 1 for first, last in ranges]):
+        raise RowsGone("The window has just changed; try again.", retry_after_s=1)
+    return restore_items(wanted, messages)

@@ -1,0 +1,90 @@
+"""Tombstones of erased messages, and the record of a context's erasures.
+
+    redacted(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
+
+A provider's own summary stands for all messages before it, so it is erased with any of them. The
+rest of its message stays.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.messages.parts import PROVIDER_SUMMARY, describe_part, encode_json
+from context_node.state.shard.commands import StoredMessage
+from context_node.state.window.items import Info, info_decoder, info_encoder
+
+ERASED_DIGEST: Final = bytes(16)
+"""Takes the place of the digest of a message id or an idempotency key, which would confirm a guess
+of the text. It matches every request, so a retry gets its first result and stores nothing."""
+
+_KEPT: Final = ("seq", "revision", "parent", "id", "role")
+"""The members of a message that say where it stands, and nothing of its content."""
+
+_NO_TEXT: Final = {"type": "text", "text": ""}
+
+_decode = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A message of a context that was erased."""
+
+    seq: int
+    revision: int
+    """The context's revision after it. An archive with an earlier one still has the text."""
+    is_whole: bool = True
+    """If not, the message has only lost the summaries of a provider."""
+
+
+def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
+    """The messages that are tombstones, in the order of their erasures."""
+    return [each.seq for each in erasures if each.is_whole]
+
+
+def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessage:
+    """What the erasures leave of a message; the message itself if they take nothing from it."""
+    kinds = [each.is_whole for each in erasures if each.seq == message.seq]
+    if not kinds:
+        return message
+    new = _tombstone(message) if any(kinds) else _without_summaries(message)
+    return message if new == message else new
+
+
+def all_redacted(
+    messages: Sequence[StoredMessage], erasures: Sequence[Erasure]
+) -> list[StoredMessage]:
+    """`redacted` of each message."""
+    seqs = {each.seq for each in erasures}
+    return [redacted(each, erasures) if each.seq in seqs else each for each in messages]
+
+
+def omitted(message: StoredMessage) -> StoredMessage:
+    """What a fork has of a message of another branch: a tombstone without an id."""
+    return _tombstone(message, [name for name in _KEPT if name != "id"])
+
+
+def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMessage:
+    old, info = _decode(message.body), info_decoder.decode(message.info)
+    body: dict[str, Any] = {name: old[name] for name in kept if name in old}
+    body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
+    body["inserted_at"] = old["inserted_at"]
+    info = Info(info.role, 0, (), info.version, info.is_prompt, (), info.opened_version)
+    return StoredMessage(message.seq, encode_json(body), info_encoder.encode(info))
+
+
+def _without_summaries(message: StoredMessage) -> StoredMessage:
+    """Each summary becomes an empty text, because windows name parts by their position."""
+    body, info = _decode(message.body), info_decoder.decode(message.info)
+    parts, tokens = list(info.parts), info.tokens
+    for position, part in enumerate(info.parts):
+        if part.kind == PROVIDER_SUMMARY:
+            body["parts"][position], parts[position] = _NO_TEXT, describe_part(_NO_TEXT, 0)
+            tokens -= part.tokens
+    if tuple(parts) == info.parts:
+        return message
+    body.pop("source", None)  # It may quote the summary, and no longer fits the parts.
+    body["token_count"] = tokens
+    info = replace(info, parts=tuple(parts), tokens=tokens)
+    return replace(message, body=encode_json(body), info=info_encoder.encode(info))

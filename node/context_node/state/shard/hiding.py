@@ -1,0 +1,176 @@
+"""The messages that a user has hidden from the model, one by one or by clearing the context.
+
+    hiding = Hiding().with_hidden([(3, 4)], version=10, newest_seq=8)
+    hiding.with_shown([(4, 4)], version=12).hidden    # message 3, since version 10
+
+The decision belongs to the message, so it holds on every branch. The history stays as it is.
+Invariant: no window that is made later has a hidden message, or a text that was made from one.
+docs/design/windows.md ("Hiding is a switch to the same head") has the reasons.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.state.api.errors import Unprocessable
+from context_node.state.shard.branches import Branch
+from context_node.state.window.extents import (
+    Edited,
+    Extent,
+    Listed,
+    Recalled,
+    Summary,
+    held_ranges,
+)
+from context_node.state.window.ranges import Range, merged, without
+
+RANGES_MAX = 1_000
+"""Maximum number of a context's ranges of hidden messages, revision 1. Each takes about 12 bytes of
+the record."""
+
+UNDONE_MAX = 64
+"""Number of periods that `Hiding.undone` remembers."""
+
+
+class Hidden(NamedTuple):
+    """The messages from `first` to `last`."""
+
+    first: int
+    last: int
+    version: int
+    """The context's version since which they are hidden. Later summaries were made without them."""
+    newest_seq: int = 0
+    """The same for the summaries of a provider in messages after this one."""
+
+
+class Hiding(msgspec.Struct, frozen=True, array_like=True):
+    """What a context hides."""
+
+    hidden: tuple[Hidden, ...] = ()
+    cleared: tuple[Hidden, ...] = ()
+    """From message 1 on, without gaps. The system messages at the beginning stay visible."""
+    undone: tuple[Range, ...] = ()
+    """The versions whose windows may lack messages that are visible again."""
+
+    @property
+    def cleared_seq(self) -> int:
+        """The last message that is cleared; 0 if none is."""
+        return self.cleared[-1].last if self.cleared else 0
+
+    def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> "Hiding":
+        new = [Hidden(*each, version, newest_seq) for each in without(ranges, spans(self.hidden))]
+        hidden = [*self.hidden, *new]
+        if new and self.hidden and self.hidden[-1][1:3] == (new[0].first - 1, version):
+            hidden[len(self.hidden) - 1 :] = [
+                new[0]._replace(first=self.hidden[-1].first),
+                *new[1:],
+            ]
+        return replace(self, hidden=tuple(hidden))
+
+    def check_room(self) -> None:
+        """Raises `Unprocessable` if no more messages may be hidden."""
+        if len(self.hidden) >= RANGES_MAX:
+            raise Unprocessable(
+                f"This context hides {RANGES_MAX} ranges of messages, which is the maximum. Show"
+                " some again, or clear the context instead.",
+                ranges_max=RANGES_MAX,
+            )
+
+    def hidden_with(self, seq: int, ranges: Sequence[Range]) -> list[Range]:
+        """Those of these messages that were hidden by the same request as message `seq`."""
+        versions = [each.version for each in self.hidden if each.first <= seq <= each.last]
+        together = spans(each for each in self.hidden if each.version in versions)
+        return without(ranges, without(ranges, together))
+
+    def with_shown(self, ranges: Sequence[Range], version: int) -> "Hiding":
+        hidden, undone = self._without(self.hidden, ranges, version)
+        return replace(self, hidden=hidden, undone=undone)
+
+    def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
+        """Cleared up to message `seq`, which may be an earlier one than before, or 0."""
+        cleared, undone = self._without(self.cleared, [(seq + 1, self.cleared_seq)], version)
+        if seq > self.cleared_seq:
+            cleared += (Hidden(self.cleared_seq + 1, seq, version, newest_seq),)
+        if len(cleared) > UNDONE_MAX:
+            cleared = cleared[1]._replace(first=1), *cleared[2:]
+        return replace(self, cleared=cleared, undone=undone)
+
+    def _without(
+        self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
+    ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
+        """The entries without these messages, and `undone` after that."""
+        kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
+        for each in entries:
+            rest = without([each[:2]], ranges)
+            kept += [each._replace(first=first, last=last) for first, last in rest]
+            if rest != [each[:2]]:
+                undone.append((each.version, version - 1))
+        return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
+
+    def up_to(self, last_seq: int, version: int) -> "Hiding":
+        """For a copy that ends at this message, and gets its first window at `version`."""
+
+        def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
+            return tuple(
+                Hidden(first, min(last, last_seq), min(since, version), min(newest, last_seq))
+                for first, last, since, newest in entries
+                if first <= last_seq
+            )
+
+        undone = Branch(list(self.undone)).between(1, version - 1)
+        return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
+
+    def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
+        """All that is hidden on a branch; both arguments as in `HistoryMeta`. A message with a
+        provider's summary of hidden messages is hidden with them."""
+        entries = [*self.hidden]
+        for each in self.cleared:
+            if each.last > prompt_seq:
+                entries.append(each._replace(first=max(each.first, prompt_seq + 1)))
+        return entries + [
+            Hidden(seq, seq, each.version)
+            for each in entries
+            for seq in provider_summaries
+            if each.last < seq <= each.newest_seq
+        ]
+
+
+def spans(hidden: Iterable[Hidden]) -> list[Range]:
+    """The messages of these entries, as ascending ranges."""
+    return merged([each[:2] for each in hidden])
+
+
+def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
+    """Whether a summary was made from a message that has been hidden since."""
+    return any(
+        each.first <= summary.last
+        and summary.first <= each.last
+        and summary.origin[0] < each.version
+        for each in hidden
+    )
+
+
+def without_derived(
+    extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
+) -> tuple[list[Extent], list[Range]]:
+    """The extents of a window without the texts that were made from hidden messages, and the
+    messages for which the lost summaries stood. The hidden messages themselves stay."""
+    gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
+    # What stood before a provider's summary has had no cost, so it must return with one.
+    lost = [(1, seq) for seq in provider_summaries if seq in gone and seq in held]
+    is_discounted, kept = bool(lost), list[Extent]()
+    for extent in extents:
+        match extent:
+            case Summary() if may_reveal(extent, hidden) or (is_discounted and not extent.tokens):
+                lost.append((extent.first, extent.last))
+            case Edited(counts=(0, *_)) if is_discounted:
+                kept.append(replace(extent, counts=None, cut_tokens=()))
+            case Recalled() if any(gone.between(*each) for each in extent.made_from):
+                pass
+            case Listed():
+                kept += extent.with_entries(lambda entry: entry.seq not in gone)
+            case _:
+                kept.append(extent)
+    return kept, merged(lost)

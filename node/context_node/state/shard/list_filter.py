@@ -1,0 +1,73 @@
+"""Which contexts a list has, and in which order: as a test of one context, and as searches of the
+index.
+
+Invariant: each context that `matches` has all terms of one of the `searches`.
+"""
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_node.state.api.requests import ListContexts, ListOrder
+from context_node.state.shard import index_terms as terms
+from context_node.state.shard.context import STATUSES, ContextMeta
+
+Position = tuple[int, str]
+"""Where a context is in a list, which is in ascending order: the negative of the time that orders
+the list (Unix milliseconds; 0 in a list by id), and the id."""
+
+
+class Search(NamedTuple):
+    """The contexts that have all `terms`. If not `is_exact`, some may not match the filter."""
+
+    terms: tuple[int, ...]
+    is_exact: bool
+
+
+class ListFilter:
+    """The conditions of a request."""
+
+    def __init__(self, request: ListContexts) -> None:
+        self.order = request.order
+        self.prefix = request.prefix
+        self.statuses = [
+            number for number, name in enumerate(STATUSES) if request.status in (name, "any")
+        ]
+        self._request = request
+
+    def matches(self, context_id: str, meta: ContextMeta) -> bool:
+        """Whether the list has this context."""
+        if meta.status not in self.statuses or not context_id.startswith(self.prefix):
+            return False
+        wanted = self._request.metadata
+        present = msgspec.json.decode(meta.metadata) if wanted else {}
+        return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
+
+    def searches(self) -> list[Search]:
+        """What to look up. The caller also compares `statuses` and `prefix`."""
+        request, is_exact = self._request, True
+        if not request.metadata:
+            return [Search((), is_exact)]
+        fields: list[int] = []
+        spellings: list[list[int]] = [[]]
+        for name, text in request.metadata.items():
+            if (number := terms.number_text(text)) == text:
+                fields.append(terms.field_term(name, text))
+            else:  # "1.0" finds that text, and the number 1, but not the text "1"
+                spellings = [[terms.field_term(name, each)] for each in (text, number)]
+                is_exact = False
+        narrow = [Search((*spelling, *fields), is_exact) for spelling in spellings]
+        return [*narrow, Search((terms.WIDE,), False)]
+
+
+def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:
+    """Where a context is in a list with this order."""
+    if order == "id":
+        return 0, context_id
+    return -(meta.updated_at_ms if order == "-updated_at" else meta.last_message_at_ms), context_id
+
+
+def _equals(value: Any, text: str) -> bool:
+    """Compare a JSON value with the text of a query: numbers by value, other scalars by text."""
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    return terms.scalar_text(value) == (terms.number_text(text) if is_number else text)

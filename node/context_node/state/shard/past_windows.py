@@ -1,0 +1,227 @@
+"""Windows as they were at earlier versions: what a model saw when it answered.
+
+Each rewrite stores the window that it leaves. Until the next one a window only grows at its end
+(W4). So the window at a version is that of the last rewrite up to it, with the messages that were
+appended since.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from context_node.messages.rewrites import Rewrite
+from context_node.state.api.errors import VersionGone
+from context_node.state.compaction.explanations import UNCHANGED, Why
+from context_node.state.compaction.limits import Limits
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import Context
+from context_node.state.window.extents import (
+    BodyWithInfo,
+    Extent,
+    WithBody,
+    held_ranges,
+    restore_items,
+    without_shared,
+)
+from context_node.state.window.items import Info, info_decoder, live_item
+from context_node.state.window.ranges import Range
+from context_node.state.window.tombstones import without_tombstones
+from context_node.state.window.window import Window
+
+LaterMessage = tuple[int, bytes, Info]
+"""(seq, body, info) of a message that was appended after a rewrite."""
+
+
+class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A window after a rewrite. A summary or a block of an earlier version has its body only in the
+    record of that version."""
+
+    last_seq: int
+    """The newest message at that time; -1 if the windows up to the next record are unknown."""
+    extents: list[Extent]
+    forced: bool = False
+    stable_seq: int = 0
+    stable_count: int = 0
+    rewritten_version: int = 0
+    why: Why = UNCHANGED
+    head: int | None = None
+    """As in `Tree`."""
+    base_version: int | None = None
+    """After a switch of the branch: the version of the rewrite that the window comes from."""
+    uncovered: tuple[Range, ...] = ()
+    """The messages whose summaries an erasure has taken from this window, ascending."""
+    rewrites: tuple[Rewrite, ...] = ()
+    open_seqs: tuple[int, ...] = ()
+    """The open messages that the window has, or would have if they were not blank."""
+    limits: Limits = Limits()
+    """Those for which the window was made."""
+    is_trimmed: bool = False
+    """Whether it has lost anything to a compaction."""
+
+    @property
+    def head_seq(self) -> int:
+        """The last message of the branch that was active."""
+        return self.last_seq if self.head is None else self.head
+
+
+encode_rewrite = msgspec.msgpack.Encoder().encode
+read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
+
+
+def rewrite_record(
+    context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
+) -> bytes:
+    """The present window, directly after a rewrite gave the context its version. It lacks the
+    blocks that quote other contexts. `limits` are the present ones."""
+    version, window = context.meta.version, context.window
+    trimmed_for = context.meta.window.trimmed_for
+    own, stable_count = context.window_extents(), window.stable_count
+    if context.meta.sharing.received_seq:
+        own, stable_count = without_shared(own, stable_count)
+    extents = [
+        msgspec.structs.replace(extent, body=None)
+        if isinstance(extent, WithBody) and extent.origin[0] != version
+        else extent
+        for extent in own
+    ]
+    return encode_rewrite(
+        RewriteRecord(
+            context.meta.last_seq,
+            extents,
+            window.forced,
+            window.stable_seq,
+            stable_count,
+            window.rewritten_version,
+            why,
+            context.meta.tree.head,
+            base_version,
+            rewrites=window.rewrites,
+            open_seqs=_open_seqs(context),
+            limits=trimmed_for or limits,
+            is_trimmed=trimmed_for is not None,
+        )
+    )
+
+
+def _open_seqs(context: Context) -> tuple[int, ...]:
+    if not context.meta.opened:
+        return ()
+    held = Branch(held_ranges(context.window_extents()))
+    return tuple(
+        seq
+        for seq in [each.seq for each in context.meta.opened]
+        if seq in held
+        or (
+            context.meta.is_visible(seq)
+            and all(
+                part.is_unseen() for part in info_decoder.decode(context.recent_row(seq)[2]).parts
+            )
+        )
+    )
+
+
+def restored_record(context: Context) -> bytes:
+    """The record at version 0 of a context that was restored from an archive. It has the summaries
+    of the window, and says that earlier windows are unknown."""
+    summaries: list[Extent] = [
+        extent for extent in context.window_extents() if isinstance(extent, WithBody)
+    ]
+    return encode_rewrite(RewriteRecord(-1, summaries))
+
+
+def needed_versions(record: RewriteRecord) -> set[int]:
+    """The versions of the rewrites that have the bodies of this one's summaries."""
+    return {
+        extent.origin[0]
+        for extent in record.extents
+        if isinstance(extent, WithBody) and extent.body is None
+    }
+
+
+def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> list[Extent]:
+    """The extents of a rewrite's window, with the bodies of all summaries from `others`. A summary
+    whose body is gone is left out: an erasure of several commands has taken it, and has not reached
+    this rewrite, or this fork."""
+    bodies = {
+        extent.origin: extent.body
+        for other in others
+        for extent in other.extents
+        if isinstance(extent, WithBody) and extent.body is not None
+    }
+    return [
+        msgspec.structs.replace(extent, body=_recounted(bodies[extent.origin], extent.tokens))
+        if isinstance(extent, WithBody) and extent.body is None
+        else extent
+        for extent in record.extents
+        if not isinstance(extent, WithBody) or extent.body is not None or extent.origin in bodies
+    ]
+
+
+def _recounted(body: bytes, tokens: int) -> bytes:
+    """The body of a summary, which a recount may have changed since."""
+    fields = msgspec.json.decode(body)
+    if fields["token_count"] == tokens:
+        return body
+    return msgspec.json.encode({**fields, "token_count": tokens})
+
+
+class PastWindow(NamedTuple):
+    """A window as it was at an earlier version."""
+
+    window: Window
+    last_seq: int
+    """The newest seq at that time; 0 without messages."""
+    head_seq: int
+    """The last message of the branch that was active."""
+
+
+def past_window(
+    version: int,
+    rewrite: RewriteRecord | None,
+    extents: Sequence[Extent],
+    messages: Mapping[int, BodyWithInfo],
+    later: Iterable[LaterMessage],
+) -> PastWindow:
+    """The window at `version`, and the newest seq at that time.
+
+    `rewrite` is the last one up to `version`, None if there was none. `extents` and `messages` are
+    those of its window. `later` are the messages that came after it, in order; they are read up to
+    the first one that came after `version`.
+
+    Raises `VersionGone` if a message was replaced since: only its last revision is stored.
+    """
+    window = Window()
+    newest = head = 0
+    for _, info in messages.values():
+        _check_revision(info, version)
+    if rewrite is not None:
+        newest, head = rewrite.last_seq, rewrite.head_seq
+        window.replace_items(without_tombstones(restore_items(extents, messages)))
+        window.forced = rewrite.forced
+        window.stable_seq = rewrite.stable_seq
+        window.stable_count = min(rewrite.stable_count, window.count)  # fewer after an erasure
+        window.rewritten_version, window.rewrites = rewrite.rewritten_version, rewrite.rewrites
+    first_version = None
+    for seq, body, info in later:
+        if info.first_version > version:
+            break
+        _check_revision(info, version)
+        if seq == 1:
+            first_version = info.version
+        window.join(live_item(seq, body, info))
+        newest = head = seq
+        if info.version == first_version:  # the first append begins the stable part
+            window.mark_stable(newest)
+    window.settle()
+    return PastWindow(window, newest, head)
+
+
+def _check_revision(info: Info, version: int) -> None:
+    if info.version > version:
+        raise VersionGone(
+            f"At version {version} a message had other content, which is not stored; read the"
+            " window at a later version, or add nearest=earlier or nearest=later.",
+            earlier_version=info.first_version - 1,
+            later_version=info.version,
+        )

@@ -1,0 +1,331 @@
+"""Named policies, and the configuration and strategy that a context gets from them.
+
+The system group numbers the generations; a shard only accepts newer ones. Each policy in the log
+can be parsed by the revision that wrote it. A policy that this revision cannot parse acts as the
+default strategy.
+
+At a context's creation, and at a PUT or PATCH, each value of its configuration comes from the
+request, from its policy, or from the cluster's defaults, in this order. The functions for that
+return new values or raise; they change nothing.
+"""
+
+from dataclasses import dataclass, field
+from functools import lru_cache
+from hashlib import sha256
+from typing import Any
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from context_node.messages.parts import encode_json
+from context_node.state.api.errors import (
+    InvalidPolicy,
+    PolicyDeleted,
+    PolicyNotFound,
+    TooLarge,
+    Unprocessable,
+)
+from context_node.state.api.patched_metadata import merged
+from context_node.state.api.searches import Recall
+from context_node.state.compaction.plan import Strategy, derived_trigger
+from context_node.state.compaction.strategies import (
+    DEFAULT_STRATEGY,
+    STRATEGY_NAMES,
+    parse_strategy,
+)
+from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
+from context_node.state.shard.context import Config, ContextMeta
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, Sizes, not_counted
+
+
+@dataclass(slots=True, eq=False)
+class Policy:
+    """A policy in a shard, with the number of contexts that refer to it."""
+
+    record: PolicyRecord
+    strategy: Strategy
+    users: int = 0
+    sizes: dict[str, Sizes] = field(default_factory=dict)
+    """Of its preamble, for each tokenizer that one of these contexts has or had."""
+
+
+class StoredPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """A policy as the database stores it."""
+
+    record: PolicyRecord
+    users: int
+    sizes: dict[str, Sizes]
+
+
+policy_encoder = msgspec.msgpack.Encoder()
+policy_decoder = msgspec.msgpack.Decoder(StoredPolicy)
+
+_records = WeakValueDictionary[bytes, PolicyRecord]()
+"""By their digests, the records in use. All shards of a node share one object for each."""
+
+
+def parse_policy(
+    record: PolicyRecord, users: int = 0, sizes: dict[str, Sizes] | None = None
+) -> Policy:
+    """The policy of a record. `users`: the number of contexts that refer to it."""
+    record = _records.setdefault(sha256(policy_encoder.encode(record)).digest(), record)
+    return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
+
+
+@lru_cache(maxsize=256)  # each append asks
+def strategy_or_default(name: str, config: bytes) -> Strategy:
+    """The strategy of a policy, or the default strategy if this revision cannot parse it."""
+    try:
+        return parse_strategy(name, msgspec.json.decode(config))
+    except (InvalidPolicy, msgspec.DecodeError):
+        return DEFAULT_STRATEGY
+
+
+def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
+    """The strategy of a context: its own, that of its named policy, or the default."""
+    if spec.ref is not None:
+        return policies[spec.ref].strategy if spec.ref in policies else DEFAULT_STRATEGY
+    if spec.strategy is None:
+        return DEFAULT_STRATEGY
+    return strategy_or_default(spec.strategy, spec.config)
+
+
+def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> Recall | None:
+    """How a context recalls: as it says itself, or as its named policy does."""
+    if spec.ref is None:
+        return spec.recall
+    return policies[spec.ref].record.recall if spec.ref in policies else None
+
+
+def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]) -> Preamble:
+    """The preamble of a named policy, with its sizes for this tokenizer. Raises `Unavailable` if no
+    context of the shard has used the two together, and the proposer has not counted it."""
+    policy = None if ref is None else policies.get(ref)
+    if policy is None or not policy.record.preamble:
+        return NO_PREAMBLE
+    if tokenizer not in policy.sizes:
+        raise not_counted()
+    return msgspec.structs.replace(policy.record.preamble, sizes=policy.sizes[tokenizer])
+
+
+def default_policy(policies: dict[str, Policy]) -> Policy | None:
+    """The policy marked `default`; the older one if there are two."""
+    marked = [
+        policy
+        for policy in policies.values()
+        if policy.record.default and not policy.record.deleted
+    ]
+    return min(
+        marked, key=lambda policy: (policy.record.created_at_ms, policy.record.name), default=None
+    )
+
+
+def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[str, Sizes]) -> bool:
+    """In a shard: store the policy if its generation is newer, or add sizes to the present one.
+    Returns whether anything changed. Raises `Unavailable` if `sizes` lacks a tokenizer in use."""
+    present = policies.get(record.name)
+    if present is None:
+        policies[record.name] = parse_policy(record, 0, dict(sizes))
+        return True
+    if present.record.generation >= record.generation:
+        if present.record.generation > record.generation or sizes.keys() <= present.sizes.keys():
+            return False
+        present.sizes = sizes | present.sizes
+        return True
+    if record.preamble and not present.sizes.keys() <= sizes.keys():
+        raise not_counted()
+    # Deleted policies without users are kept too. Their generation keeps older copies out.
+    sizes = dict.fromkeys(present.sizes, Sizes()) | sizes
+    policies[record.name] = parse_policy(record, present.users, sizes)
+    return True
+
+
+def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
+    """In the system group: the policy with its next generation, or `present` if nothing changes."""
+    old = present.record if present is not None else None
+    created = old.created_at_ms if old is not None and not old.deleted else clock_ms
+    generation = old.generation if old is not None else 0
+    updated = old.updated_at_ms if old is not None else 0
+    new = msgspec.structs.replace(
+        record, generation=generation, created_at_ms=created, updated_at_ms=updated
+    )
+    if present is not None and new == old:
+        return present
+    return parse_policy(
+        msgspec.structs.replace(new, generation=generation + 1, updated_at_ms=clock_ms)
+    )
+
+
+def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
+    """In the system group: the policy, closed to new references. Raises `PolicyNotFound`."""
+    if present is None or present.record.deleted:
+        raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
+    old = present.record
+    return parse_policy(
+        msgspec.structs.replace(
+            old, deleted=True, generation=old.generation + 1, updated_at_ms=clock_ms
+        )
+    )
+
+
+def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
+    """The configuration of a new context. Raises `PolicyNotFound`, `PolicyDeleted`,
+    `Unprocessable`."""
+    defaults = command.defaults
+    spec = command.policy
+    if spec is None:
+        spec = _default_spec(defaults.policy_ref, policies)
+    policy = _named(spec, policies)
+    record = policy.record if policy is not None else None
+    trigger, target = _ratios(command, record, derived_trigger(strategy_for(spec, policies)))
+    budget = _first(command.token_budget, record and record.token_budget)
+    tokenizer = _first(command.tokenizer, record and record.tokenizer)
+    config = Config(
+        token_budget=_first(budget, defaults.token_budget),
+        trigger_ratio=trigger,
+        target_ratio=target,
+        policy=spec,
+        tokenizer=_first(tokenizer, defaults.tokenizer),
+        model=defaults.model,
+        has_own_budget=budget is not None,
+        has_own_tokenizer=tokenizer is not None,
+        alias=defaults.alias,
+        opening_tokens=defaults.opening_tokens,
+        retention=command.retention or "",
+    )
+    return _checked(config, policies)
+
+
+def _ratios(
+    command: PutConfig, record: PolicyRecord | None, derived: float
+) -> tuple[float | None, float | None]:
+    """Trigger and target ratio, each from the request, the policy or the cluster, in this order. A
+    source that sets the trigger hides the targets of later sources. A target of the policy or the
+    cluster that is not below the trigger (`derived` if there is none) is dropped; only the
+    request's own is refused."""
+    trigger, target = command.trigger_ratio, command.target_ratio
+    if trigger is not None:
+        return trigger, target
+    defaults = command.defaults
+    policy_trigger = record.trigger_ratio if record is not None else None
+    policy_target = record.target_ratio if record is not None else None
+    trigger = defaults.trigger_ratio if policy_trigger is None else policy_trigger
+    if target is not None:
+        return trigger, target
+    target = (
+        defaults.target_ratio if policy_target is None and policy_trigger is None else policy_target
+    )
+    limit = derived if trigger is None else trigger
+    return trigger, target if target is not None and target < limit else None
+
+
+def _default_spec(ref: str | None, policies: dict[str, Policy]) -> PolicySpec:
+    if ref is not None and ref in policies and not policies[ref].record.deleted:
+        return PolicySpec(ref=ref)
+    marked = default_policy(policies)
+    return PolicySpec(ref=marked.record.name) if marked is not None else PolicySpec()
+
+
+def _named(spec: PolicySpec, policies: dict[str, Policy]) -> Policy | None:
+    if spec.ref is None:
+        return None
+    policy = policies.get(spec.ref)
+    if policy is None:
+        advice = "create it first."
+        if spec.ref in STRATEGY_NAMES:
+            advice = f'for the strategy of that name, give the policy {{"strategy": "{spec.ref}"}}.'
+        raise PolicyNotFound(f"There is no policy {spec.ref!r}; {advice}", name=spec.ref)
+    if policy.record.deleted:
+        raise PolicyDeleted(
+            f"Policy {spec.ref!r} is deleted and takes no new contexts.", name=spec.ref
+        )
+    return policy
+
+
+def _first(*values: Any) -> Any:
+    return next((value for value in values if value is not None), None)
+
+
+def changed_configs(
+    meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
+) -> tuple[Config, Config | None]:
+    """The `config` and the `overridden` of a context after a command. Raises as `first_config`."""
+    own = meta.overridden or meta.config
+    if command.policy is not None and command.policy not in (own.policy, meta.config.policy):
+        _named(command.policy, policies)
+    if command.is_override:
+        config = _changed_config(own, command, policies)
+        own = msgspec.structs.replace(own, retention=config.retention)
+    elif command.sets_window:
+        config = own = _changed_config(own, command, policies)
+    else:
+        config, own = (_changed_config(each, command, policies) for each in (meta.config, own))
+    return config, None if own == config else own
+
+
+def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
+    """Values that the command omits stay, except those that a new model brings."""
+    target = old.target_ratio if command.target_ratio is None else command.target_ratio
+    defaults = command.defaults
+    # An alias that comes again without its family keeps it.
+    sets_model = command.sets_model and (defaults.alias != "" or defaults.model != old.alias)
+    follows_budget = sets_model and not old.has_own_budget
+    follows_tokenizer = sets_model and not old.has_own_tokenizer
+    config = Config(
+        token_budget=_first(
+            command.token_budget, defaults.token_budget if follows_budget else old.token_budget
+        ),
+        trigger_ratio=old.trigger_ratio if command.trigger_ratio is None else command.trigger_ratio,
+        target_ratio=target,
+        policy=old.policy if command.policy is None else command.policy,
+        tokenizer=_first(
+            command.tokenizer, defaults.tokenizer if follows_tokenizer else old.tokenizer
+        ),
+        model=defaults.model if sets_model else old.model,
+        has_own_budget=old.has_own_budget or command.token_budget is not None,
+        has_own_tokenizer=old.has_own_tokenizer or command.tokenizer is not None,
+        alias=defaults.alias if sets_model else old.alias,
+        opening_tokens=defaults.opening_tokens if sets_model else old.opening_tokens,
+        retention=old.retention if command.retention is None else command.retention,
+    )
+    return _checked(config, policies)
+
+
+def _checked(config: Config, policies: dict[str, Policy]) -> Config:
+    trigger, target = config.trigger_ratio, config.target_ratio
+    if trigger is None:
+        trigger = derived_trigger(strategy_for(config.policy, policies))
+    if not 0 < trigger <= 1 or (target is not None and not 0 < target < trigger):
+        raise Unprocessable(
+            f"target_ratio ({target}) must be above 0 and below trigger_ratio ({trigger}), and that"
+            " at most 1.",
+            field="target_ratio",
+        )
+    return config
+
+
+def changed_metadata(old: bytes, command: PutConfig) -> bytes:
+    """The metadata after a PUT. Raises `TooLarge`."""
+    metadata = old if command.metadata is None else command.metadata
+    if command.default_metadata is None:
+        return metadata
+    present, defaults = msgspec.json.decode(metadata), msgspec.json.decode(command.default_metadata)
+    missing = {name: value for name, value in defaults.items() if name not in present}
+    return checked_metadata(encode_json(present | missing), command.rules) if missing else metadata
+
+
+def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
+    """The metadata that results from a change. Raises `TooLarge`."""
+    if len(metadata) > rules.metadata_bytes_max:
+        raise TooLarge(
+            f"metadata would be {len(metadata)} bytes; at most {rules.metadata_bytes_max} are"
+            " allowed.",
+            field="metadata",
+            bytes=len(metadata),
+        )
+    return metadata
+
+
+def merge_patch(target: bytes, patch: bytes) -> bytes:
+    """RFC 7396 merge of two JSON objects, as compact JSON."""
+    return encode_json(merged(msgspec.json.decode(target), msgspec.json.decode(patch)))

@@ -1,0 +1,447 @@
+"""The state of a shard in memory, and the steps that its commands share.
+
+Invariants: every change of a context is noted in `changes`; the plan for a window follows from the
+log alone. So does whether an idempotency key is known: from command times and key numbers, not
+from the rows that a replica has deleted so far (W5).
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from context_node.messages.rewrites import Rewrite, with_rewrite
+from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
+from context_node.state.api.results import CommandResult
+from context_node.state.compaction.compactors import UNSUMMARIZED_RANGES_MAX
+from context_node.state.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
+from context_node.state.compaction.limits import Limits, limits_of
+from context_node.state.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
+from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
+from context_node.state.shard.changes import Changes, Found
+from context_node.state.shard.cluster_state import ClusterState
+from context_node.state.shard.commands import ContextCommand, KeyUse, Rules
+from context_node.state.shard.context import (
+    ArchivePosition,
+    Config,
+    Context,
+    ContextMeta,
+    KeyRow,
+    adopt_preamble,
+    messages_budget,
+)
+from context_node.state.shard.erasures import ERASED_DIGEST
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.loads import RestoreProgress
+from context_node.state.shard.past_windows import rewrite_record
+from context_node.state.shard.policies import Policy, policy_preamble, recall_for, strategy_for
+from context_node.state.shard.retention import RetentionState, retention_ms
+from context_node.state.shard.sharing import RecallScope, Withdrawal
+from context_node.state.window.blocks import has_blocks, without_stale_blocks
+from context_node.state.window.extents import shared_blocks
+from context_node.state.window.items import timestamp
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
+from context_node.state.window.ranges import Range, merged
+from context_node.state.window.window import Window
+
+KEYS_PER_SWEEP = 32
+"""The rows of a context's forgotten keys are deleted once for this number of new keys."""
+
+
+class Event(msgspec.Struct, frozen=True, gc=False):
+    """A notice for the subscribers of a context. `kind` is `message`, `compaction`, `configured`,
+    `tombstoned`, `purged` or `message_erased`. Four kinds have no id: `erased` when the archive
+    has erased contexts, `restored` when the shard has the contexts of a backup, `discarded` when an
+    upload ends without its message, and `clock_reset` when the shard's time has gone back."""
+
+    kind: str
+    context_id: str
+    first_seq: int = 0
+    """The seq of the first message in `bodies`, or of the erased one."""
+    bodies: Sequence[bytes] = ()
+    """New messages."""
+    compacted: bool = False
+    """Whether the command also rewrote the window."""
+    forced: bool = False
+    """Whether only W1 required that rewrite."""
+    over_budget: bool = False
+    """Whether the window is at its floor and still above its budget. Metrics do not count this as a
+    compaction."""
+    grown: bool = False
+    """Whether the first of `bodies` replaces the message with its seq."""
+    is_delta: bool = False
+    """Whether a delta has replaced it."""
+    metadata: bytes = b""
+    """Of the kind `metadata`: all that message `first_seq` has after a patch, as JSON."""
+    is_withdrawal: bool = False
+    """Whether the window has lost quotes whose bytes must leave the files too."""
+
+
+CommandOutcome = tuple[CommandResult, Event | None]
+"""What applying a command gives. The result is for the client that sent the command; an error is a
+result too. The event is for the subscribers of the context; None if there is nothing to report."""
+
+
+class ShardState:
+    """The replicated state of one shard.
+
+    `contexts` holds the loaded contexts. The caller loads those that a command names before
+    applying it, so a missing context does not exist. `clock_ms` is the newest command time;
+    `next_ordinal` numbers the contexts that are created.
+    """
+
+    def __init__(self, *, clock_ms: int = 0, next_ordinal: int = 1) -> None:
+        self.contexts: dict[str, Context] = {}
+        self.policies: dict[str, Policy] = {}
+        self.clock_ms = clock_ms
+        self.reached_ms = 0
+        """The latest time of a wrong clock: before a `ResetClock`, or of a restored backup."""
+        self.next_ordinal = next_ordinal
+        self.cluster = ClusterState()
+        """Used in the system group only."""
+        self.erasures: dict[tuple[str, int], None] = {}
+        """Purged contexts, as (id, incarnation), that the archive may still hold; oldest purge
+        first."""
+        self.withdrawals: dict[int, Withdrawal] = {}
+        """By the index of the entry that caused it, what other contexts may still quote and must
+        not."""
+        self.withdrawn_index = 0
+        """The index of the last `BeginWithdrawal`."""
+        self.erased_messages = 0
+        """The number of commands that have erased a message. A backup notices them by it."""
+        self.archive_id = ""
+        """The archive that the contexts' positions refer to; empty before the first."""
+        self.archive_epoch = 0
+        """The number of archives so far. Positions in earlier epochs are void."""
+        self.has_trimmed = False
+        """Whether messages have left the hot store. The present archive is then their only copy."""
+        self.restore = RestoreProgress()
+        self.uploads: dict[bytes, Upload] = {}
+        """The uploads that have not ended, by name."""
+        self.retention = RetentionState()
+        self.keys_since_ms = 0
+        """Idempotency keys from before this time are forgotten in all contexts."""
+        self.changes = Changes()
+        self._stamp = (-1, b"")
+
+    def timestamp(self) -> bytes:
+        """The command time as RFC 3339."""
+        if self._stamp[0] != self.clock_ms:
+            self._stamp = (self.clock_ms, timestamp(self.clock_ms).encode())
+        return self._stamp[1]
+
+    def check_serves(self) -> None:
+        """Raises `Unavailable` while a backup is being restored."""
+        if self.restore.is_running:
+            raise Unavailable(
+                "A backup is being restored; retry when `contextstore backup restore` has ended."
+                " If it was interrupted, run it again.",
+                retry_after_s=5,
+                why="restoring",
+            )
+
+    def known_key(
+        self, context: Context, use: KeyUse | None, rules: Rules, found: Found
+    ) -> CommandResult | None:
+        """The result of the first command with this idempotency key. None if the key is new, not
+        among the newest `rules.keys_max` of the context, or older than `rules.keys_ttl_ms`. Raises
+        `IdempotencyConflict`."""
+        if use is None or (row := context.fresh_keys.get(use.key) or found.key) is None:
+            return None
+        keys = context.meta.keys
+        if row.number < max(keys.first, keys.newest - rules.keys_max + 1):
+            return None
+        since_ms = max(self.keys_since_ms, keys.since_ms, self.clock_ms - rules.keys_ttl_ms + 1)
+        if row.at_ms < since_ms:
+            return None
+        if row.digest not in (use.digest, ERASED_DIGEST):
+            raise IdempotencyConflict(
+                "This idempotency key was used before with a different request; use a new key.",
+                key=use.key,
+            )
+        return row.result
+
+    def remember(
+        self, context: Context, use: KeyUse | None, rules: Rules, result: CommandResult
+    ) -> None:
+        """Store the result of a command under its idempotency key, if it has one, and forget keys
+        that are too old. Forgotten keys stay forgotten even if a setting grows, because some
+        replicas may have deleted them already."""
+        if use is None:
+            return
+        keys = context.meta.keys
+        keys.newest += 1
+        keys.first = max(keys.first, keys.newest - rules.keys_max + 1)
+        keys.since_ms = max(keys.since_ms, self.clock_ms - rules.keys_ttl_ms + 1)
+        context.fresh_keys[use.key] = KeyRow(keys.newest, self.clock_ms, use.digest, result)
+        self.changes.touch(context)
+        if keys.newest % KEYS_PER_SWEEP == 0:
+            self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
+
+    def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
+        """Update the number of contexts that refer to each named policy, and note the context's
+        tokenizer in the new one."""
+        if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
+            self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
+            self.changes.touch_policy(self.policies[new].record)
+        if old == new:
+            return
+        for name, step in ((old, -1), (new, 1)):
+            if name is not None and name in self.policies:
+                self.policies[name].users += step
+                self.changes.touch_policy(self.policies[name].record)
+
+    def preamble(self, config: Config, own: Preamble) -> Preamble:
+        """The instructions and tools that a model gets: a context's `own`, else its policy's."""
+        return own.over(policy_preamble(config.policy.ref, config.tokenizer, self.policies))
+
+    def checked_preamble(self, config: Config, own: Preamble = NO_PREAMBLE) -> Preamble:
+        """`preamble` for a new configuration. Raises `Unprocessable` if it leaves no room, and
+        `Unavailable` if that of the policy is not counted."""
+        preamble = self.preamble(config, own)
+        check_room(preamble.sizes, config.token_budget)
+        return preamble
+
+    def set_preamble(self, context: Context, own: Preamble) -> None:
+        """Give a context its own preamble. `touch` must follow."""
+        if own != context.preamble:
+            context.preamble = own
+            context.meta.rows.preamble_revision = context.meta.revision + 1
+            self.changes.preambles.add(context.ordinal)
+            self.changes.pending_bytes += len(own.instructions) + len(own.tools)
+
+    def plan(self, context: Context, rules: Rules) -> Plan:
+        """The plan for the context's window. Adopts a new generation of its policy."""
+        if plan := self.kept_plan(context, rules.window_items_max):
+            return plan
+        meta, ref = context.meta, context.meta.config.policy.ref
+        if self.follows_newer_policy(context):
+            adopt_preamble(meta, self.preamble(meta.config, context.preamble))
+        meta.window.policy_generation = self._generation(ref) if ref is not None else 0
+        context.plan = plan = self.live_plan(context, rules.window_items_max)
+        return plan
+
+    def kept_plan(self, context: Context, items_max: int) -> Plan | None:
+        """The plan of the last command, if the next one will use it too."""
+        plan = context.plan
+        is_current = plan and plan.items_max == items_max and not self.follows_newer_policy(context)
+        return plan if is_current else None
+
+    def live_plan(self, context: Context, items_max: int) -> Plan:
+        """The plan that the next command will use. Changes nothing."""
+        meta = self.live_meta(context)
+        return self.build_plan(meta.config, messages_budget(meta), items_max)
+
+    def limits(self, context: Context) -> Limits:
+        """The limits under which the next command will compact the window."""
+        plan, config = context.plan, context.meta.config
+        if plan is None or self.follows_newer_policy(context):
+            plan = self.live_plan(context, Rules().window_items_max)
+        return limits_of(plan, context.window, config.model, config.tokenizer)
+
+    def needs_refill(self, context: Context) -> bool:
+        """Whether the window has lost messages that the present settings might keep."""
+        trimmed_for = context.meta.window.trimmed_for
+        return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
+
+    def live_meta(self, context: Context) -> ContextMeta:
+        """A context's `meta`, or a copy with the preamble of a policy that has changed since."""
+        if not self.follows_newer_policy(context):
+            return context.meta
+        meta = context.meta.copy()
+        adopt_preamble(meta, self.preamble(meta.config, context.preamble))
+        return meta
+
+    def build_plan(self, config: Config, budget: int, items_max: int) -> Plan:
+        """The plan for a configuration. `budget` is what it leaves for messages."""
+        strategy = strategy_for(config.policy, self.policies)
+        trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
+        return Plan(budget, trigger, target, strategy, items_max)
+
+    def follows_newer_policy(self, context: Context) -> bool:
+        """Whether the named policy is newer than the generation that last compacted the window."""
+        ref = context.meta.config.policy.ref
+        return ref is not None and self._generation(ref) != context.meta.window.policy_generation
+
+    def _generation(self, name: str) -> int:
+        policy = self.policies.get(name)
+        return policy.record.generation if policy is not None else 0
+
+    def create(
+        self, index: int, context_id: str, config: Config, own: Preamble = NO_PREAMBLE
+    ) -> Context:
+        """Create an empty context with its `own` preamble. `index` is that of the log entry, which
+        gives its incarnation."""
+        meta = ContextMeta(
+            incarnation=self.restore.incarnation_base + index,
+            config=config,
+            created_at_ms=self.clock_ms,
+            updated_at_ms=self.clock_ms,
+            last_message_at_ms=self.clock_ms,
+            archive=ArchivePosition(self.archive_epoch),
+        )
+        context = Context(context_id, self.next_ordinal, meta, Window(extents=[]))
+        self.next_ordinal += 1
+        self.contexts[context_id] = context
+        self.follow(config.tokenizer, None, config.policy.ref)
+        self.set_preamble(context, own)
+        adopt_preamble(meta, self.preamble(config, own))
+        if config.policy.ref is not None:
+            meta.window.policy_generation = self._generation(config.policy.ref)
+        return context
+
+    def existing(self, command: ContextCommand, incarnation: int | None = None) -> Context:
+        """The context that a command names, in this `incarnation` if one is given. Raises
+        `ContextNotFound`."""
+        context = self.contexts.get(command.context_id)
+        if context is None or incarnation not in (None, context.meta.incarnation):
+            raise not_found(command.context_id)
+        return context
+
+    def settle(
+        self, context: Context, rules: Rules, *, is_changed: bool, is_bound: bool
+    ) -> Event | None:
+        """Finish a change of the context that is not a rewrite, and count it.
+
+        Compacts the window if its plan is new: if `is_bound`, or if its policy has a newer
+        generation. `is_changed`: the command has changed the window already.
+        """
+        outcome = NOTHING
+        is_changed |= self.leave_scope(context)
+        if is_bound or self.follows_newer_policy(context):
+            outcome = compact(context.window, self.plan(context, rules))
+        event = None
+        if outcome.changed or is_changed or context.meta.window.preamble.version is None:
+            context.meta.version += 1
+            self.note_rewrite(context, outcome, "configuration", margin=0)
+            event = compaction_event(context)
+        self.touch(context)
+        return event
+
+    def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
+        """Whether a context of its tenant may get quotes from a scope."""
+        settings = recall_for(meta.config.policy, self.policies)
+        return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
+
+    def leave_scope(self, context: Context) -> bool:
+        """Remove the quotes of a scope from which the context no longer recalls. Returns whether
+        the window has changed: `note_rewrite` must follow then."""
+        meta, window = context.meta, context.window
+        if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
+            return False
+        meta.sharing = msgspec.structs.replace(meta.sharing, received_in=None, has_no_notes=False)
+        if not shared_blocks(context.window_extents()):
+            return False
+        window.replace_items([item for item in window.items if not item.sources])
+        return True
+
+    def note_rewrite(
+        self,
+        context: Context,
+        outcome: Outcome,
+        command: str,
+        base_version: int | None = None,
+        changed_seq: int | None = None,
+        hidden: Sequence[Range] = (),
+        *,
+        is_trimmed: bool = False,
+        margin: int | None = None,
+    ) -> None:
+        """The window changed before its end: drop its cached data and store it for `at_version`.
+        `command` is the reason for changes that are not from the compaction; see `Why`.
+        `base_version` is as in `RewriteRecord`. `changed_seq` is the first message behind a change
+        that the window's old and new extents do not show. It has taken out the `hidden` ones.
+        `is_trimmed`: the command itself has left out messages for lack of room. A `margin`
+        of 0 lets any larger budget bring them back: they were left out for new settings only."""
+        meta, window = context.meta, context.window
+        if has_blocks(window.items):
+            window.replace_items(without_stale_blocks(window.items))
+        if window.extents is None or meta.window.preamble.version is None:
+            changed_seq = 0
+        before, window.extents = window.extents or [], None
+        context.fitted = None
+        context.mark_stable()
+        window.rewritten_version = meta.version
+        changes = changed_seq, first_change(before, context.window_extents())
+        if seqs := [seq for seq in changes if seq is not None]:
+            rewrite = Rewrite(min(seqs), meta.stable_seq, meta.version)
+            window.rewrites = with_rewrite(window.rewrites, rewrite)
+        if (preamble := meta.window.preamble).version is None:
+            meta.window.preamble = msgspec.structs.replace(preamble, version=meta.version)
+        window.forced = outcome.forced
+        if outcome.unsummarized:
+            missed = merged([*meta.window.unsummarized, *outcome.unsummarized])
+            meta.window.unsummarized = tuple(missed[-UNSUMMARIZED_RANGES_MAX:])
+        why = diff_extents(before, context.window_extents(), outcome, command)
+        if is_trimmed or (why.compaction and (why.skipped or why.evicted or why.edited)):
+            limits = self.limits(context)
+            meta.window.trimmed_for = (
+                limits if margin is None else msgspec.structs.replace(limits, margin=margin)
+            )
+        if hidden:
+            why = msgspec.structs.replace(why, replaced=tuple(merged([*why.replaced, *hidden])))
+        self.record_window(context, why, base_version)
+
+    def record_window(
+        self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
+    ) -> None:
+        """Store the present window for `at_version`."""
+        for opened in context.meta.opened:
+            opened.is_recorded = True
+        record = rewrite_record(context, self.limits(context), why, base_version)
+        context.meta.history.size_bytes += len(record)
+        self.changes.add_rewrite(context, context.meta.version, record)
+
+    def expires_at_ms(self, meta: ContextMeta) -> int | None:
+        """When a context is purged unless it gets a write; None if never."""
+        retention = meta.config.retention
+        if not retention and (policy := self.policies.get(meta.config.policy.ref or "")):
+            retention = policy.record.retention
+        duration_ms = retention_ms(retention or self.retention.default)
+        if duration_ms is None:
+            return None
+        return max(meta.updated_at_ms + duration_ms, self.retention.held_until_ms(duration_ms))
+
+    def has_expired(self, meta: ContextMeta, now_ms: int) -> bool:
+        """Whether a context's retention has ended at the leader's time `now_ms`."""
+        expires_at_ms = self.expires_at_ms(meta)
+        return expires_at_ms is not None and expires_at_ms <= now_ms
+
+    def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
+        """Record that a context is purged, or that it loses message `seq`. A restore repeats
+        this."""
+        meta = context.meta
+        event = AuditEvent(
+            self.clock_ms,
+            ERASE_MESSAGE if seq else PURGE,
+            actor,
+            subject_hash(context.id),
+            count=None if seq else meta.last_seq,
+            seq=seq,
+            incarnation=meta.incarnation,
+            created_at_ms=meta.created_at_ms,
+            reached_ms=self.reached_ms,
+        )
+        self.changes.audit.append((event, context.id))
+
+    def touch(self, context: Context) -> None:
+        """Count a change of the context, and note that its record must be stored."""
+        context.meta.revision += 1
+        context.meta.updated_at_ms = self.clock_ms
+        self.changes.touch(context)
+
+
+def compaction_event(context: Context) -> Event:
+    """The event after a rewrite of the window."""
+    window = context.window
+    is_over = window.tokens > messages_budget(context.meta)
+    return Event(
+        "compaction", context.id, compacted=True, forced=window.forced, over_budget=is_over
+    )
+
+
+def not_found(context_id: str) -> ContextNotFound:
+    """The error for a context that does not exist."""
+    return ContextNotFound(
+        "There is no context with this id; create it with PUT, or append with ?create=true.",
+        id=context_id,
+    )

@@ -1,0 +1,77 @@
+"""What a context's record says about quotes that it shares with other contexts, and gets from them.
+
+Invariants: a context is marked (`Sharing.shared_in`) before its text is read for another one. Such
+text is only in the present window of the other context: never in a past window, a fork, a backup
+or the archive. docs/design/erasure.md has the reasons.
+"""
+
+from typing import Any, Final
+
+import msgspec
+
+from context_node.state.shard.index_terms import scalar_text
+
+OPT_OUT_KEY: Final = "memory"
+"""A context whose metadata has `false` here neither shares nor gets quotes."""
+
+TITLE_CHARS_MAX: Final = 200
+
+
+class RecallScope(msgspec.Struct, frozen=True, array_like=True):
+    """The contexts of one tenant whose metadata has this value."""
+
+    tenant: str
+    """The longest prefix of an API key with which their ids begin."""
+    key: str
+    value: str
+    """Its `scalar_text`."""
+
+    def has(self, metadata: bytes) -> bool:
+        """Whether a context of the tenant with this JSON object is in the scope."""
+        return scope_value(metadata, self.key) == self.value
+
+
+class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """Part of a context's record."""
+
+    shared_in: tuple[RecallScope, ...] = ()
+    """Other contexts of these scopes may have quotes of this one."""
+    received_in: RecallScope | None = None
+    """The scope from which its window may have quotes."""
+    received_seq: int = 0
+    """The first question that ever got such quotes; 0 if none did."""
+    has_no_notes: bool = False
+    """Whether the scope had no notes for it, or its window no room."""
+
+
+NOT_SHARING: Final = Sharing()
+
+
+class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
+    """A context whose quotes must leave the other contexts of these scopes."""
+
+    context_id: str
+    scopes: tuple[RecallScope, ...]
+
+
+class _Titled(msgspec.Struct):
+    title: Any = None
+
+
+_titled = msgspec.json.Decoder(_Titled).decode
+_fields = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+def scope_value(metadata: bytes, key: str) -> str | None:
+    """The value by which a context belongs to a scope: a text that is not empty, or a number. None
+    if it has no such value, or stays out."""
+    fields = _fields(metadata)
+    if fields.get(OPT_OUT_KEY) is False or type(value := fields.get(key)) not in (str, int, float):
+        return None
+    return scalar_text(value) or None
+
+
+def title_of(metadata: bytes) -> str:
+    """The beginning of the `title` in a context's metadata; empty without one."""
+    title = _titled(metadata).title
+    return title[:TITLE_CHARS_MAX] if isinstance(title, str) else ""

@@ -1,0 +1,87 @@
+"""The audit events in a state database.
+
+A group's own events are numbered from 1, in the order of the log. The newest is never deleted, so
+no number returns, and times never decrease from one number to the next.
+
+The events that a restore has brought have the numbers up to 0, in the order of their times. So they
+are deleted first, and no reader of the group's own records takes one for an erasure to repeat.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+import apsw
+import msgspec
+
+from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, AuditFilter, RestoreEvents
+
+Statement = tuple[str, Sequence[Any]]
+
+NEWEST: Final = "SELECT coalesce(max(number), 0) FROM audit WHERE number>0"
+
+OWN: Final = range(1, 2**63 - 1)
+RESTORED: Final = range(1 - EVENTS_MAX, 1)
+"""The numbers of a group's own events, and of those from a restore."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(AuditEvent).decode
+
+
+class NumberedEvent(NamedTuple):
+    """An event with its position in its group."""
+
+    number: int
+    event: AuditEvent
+
+
+def add_events(
+    connection: apsw.Connection, own: Sequence[AuditEvent], restored: Sequence[RestoreEvents]
+) -> None:
+    """Store events, and delete the oldest ones above `EVENTS_MAX`."""
+    for some in restored:
+        connection.execute("DELETE FROM audit WHERE number<=?", (-some.total,))
+        _put(connection, some.events, some.skipped + 1 - some.total)
+    _put(connection, own, connection.execute(NEWEST).get + 1)
+    connection.execute(f"DELETE FROM audit WHERE number<=({NEWEST})-?", (EVENTS_MAX,))
+
+
+def _put(connection: apsw.Connection, events: Sequence[AuditEvent], first: int) -> None:
+    rows = [
+        (n, one.at_ms, one.action, by.key_name, by.request_id, one.subject, by.prefix, _encode(one))
+        for n, one in enumerate(events, first)
+        for by in (one.actor,)
+    ]
+    connection.executemany("INSERT OR REPLACE INTO audit VALUES(?,?,?,?,?,?,?,?)", rows)
+
+
+def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
+    """The query for the events with these `numbers`, from number `first` on."""
+    selected = "SELECT number, event FROM audit WHERE number>=? AND number<?"
+    return f"{selected} ORDER BY number LIMIT ?", (max(first, numbers.start), numbers.stop, limit)
+
+
+def newest_first(
+    wanted: AuditFilter, before: tuple[int, int], limit: int, numbers: range, *, is_in_order: bool
+) -> Statement:
+    """The query for the selected events with these `numbers` whose (time, number) is below
+    `before`. `is_in_order`: whether their times rise with their numbers, which saves sorting."""
+    where = ["number>=?", "number<?", "(at, number)<(?, ?)", "at>=?", "substr(prefix, 1, ?)=?"]
+    values: list[Any] = [numbers.start, numbers.stop, *before, wanted.since_ms]
+    values += [len(wanted.prefix), wanted.prefix]
+    for column, value in (
+        ("action", wanted.action),
+        ("key_name", wanted.key_name),
+        ("request_id", wanted.request_id),
+        ("subject", wanted.subject),
+    ):
+        if value:
+            where.append(f"{column}=?")
+            values.append(value)
+    selected = f"SELECT number, event FROM audit WHERE {' AND '.join(where)}"
+    order = "number DESC" if is_in_order else "at DESC, number DESC"
+    return f"{selected} ORDER BY {order} LIMIT ?", (*values, limit)
+
+
+def read_events(rows: Iterable[Sequence[Any]]) -> list[NumberedEvent]:
+    """The result of one of the queries."""
+    return [NumberedEvent(number, _decode(data)) for number, data in rows]

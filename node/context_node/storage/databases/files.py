@@ -1,0 +1,142 @@
+"""The files in a state database: contents in chunks, and the contexts that hold them.
+
+`file_holders` has a row for each file of each context. A content is in `file_chunks`, or in the
+object storage under the name in `file_objects`. `pending_file_deletions` has digests that may have
+lost their last holder: removing a content takes long, so a worker does it later (`sweep`).
+
+Invariant: a file with a holder has all its chunks, or an object, unless it was restored from a
+backup that lacked it.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import apsw
+import msgspec
+
+from context_node.state.shard.file_state import FileChanges, HeldFile
+from context_node.storage.databases.rows import machine_record
+from context_node.storage.databases.tables import read_applied
+
+HELD: Final = "SELECT digest, record FROM file_holders WHERE ordinal=? ORDER BY digest"
+CHUNK: Final = "SELECT data FROM file_chunks WHERE digest=? AND number=?"
+OBJECT: Final = "SELECT name FROM file_objects WHERE digest=?"
+HAS_PENDING_DELETIONS: Final = "SELECT EXISTS(SELECT 1 FROM pending_file_deletions)"
+
+_DELETE_OBJECT: Final = "DELETE FROM file_objects WHERE digest=? RETURNING name"
+_DELETE_CHUNKS: Final = (
+    "DELETE FROM file_chunks WHERE rowid IN (SELECT rowid FROM file_chunks WHERE digest=? LIMIT ?)"
+)
+_TO_MOVE: Final = """
+SELECT digest, (SELECT record FROM file_holders WHERE digest=c.digest LIMIT 1) AS record
+FROM file_chunks AS c WHERE number=0 AND record IS NOT NULL
+AND NOT EXISTS(SELECT 1 FROM file_objects WHERE digest=c.digest) LIMIT ?
+"""
+_NEXT_OBJECT: Final = """
+SELECT digest, record FROM file_objects JOIN file_holders USING(digest)
+WHERE digest>? AND digest<=? ORDER BY digest LIMIT 1
+"""
+_HOLDER: Final = "SELECT id FROM file_holders JOIN contexts USING(ordinal) WHERE digest=? LIMIT 1"
+
+_encode = msgspec.msgpack.Encoder().encode
+decode_held = msgspec.msgpack.Decoder(HeldFile).decode
+
+
+class StoredFiles:
+    """Reads the files of one state database. `query` returns the rows of a statement."""
+
+    def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
+        self._query = query
+
+    def held(self, ordinal: int) -> dict[bytes, HeldFile]:
+        """The files of a context, by digest."""
+        return {digest: decode_held(record) for digest, record in self._query(HELD, (ordinal,))}
+
+    def chunk(self, digest: bytes, number: int) -> bytes | None:
+        rows = self._query(CHUNK, (digest, number))
+        return rows[0][0] if rows else None
+
+    def object_name(self, digest: bytes) -> str | None:
+        rows = self._query(OBJECT, (digest,))
+        return rows[0][0] if rows else None
+
+    def holder(self, digest: bytes) -> str | None:
+        """The id of a context that has the file; None if there is none."""
+        rows = self._query(_HOLDER, (digest,))
+        return rows[0][0] if rows else None
+
+    def next_object(self, after: bytes, last: bytes) -> tuple[bytes, int] | None:
+        """(digest, size in bytes) of the first file in (after, last] with holder and object."""
+        rows = self._query(_NEXT_OBJECT, (after, last))
+        return (rows[0][0], decode_held(rows[0][1]).size_bytes) if rows else None
+
+    def to_move(self, limit: int) -> list[tuple[bytes, int]]:
+        """(digest, size in bytes) of files with a holder and without an object."""
+        rows = self._query(_TO_MOVE, (limit,))
+        return [(digest, decode_held(record).size_bytes) for digest, record in rows]
+
+
+class Swept(NamedTuple):
+    """The result of `sweep`."""
+
+    has_more: bool
+    objects: list[str]
+    """The names of objects that no replica needs any more."""
+
+
+def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
+    """Write changes, and let the `purged` ordinals release their files. Returns the names of the
+    objects that were replaced."""
+    many, replaced = connection.executemany, []
+    many(
+        "INSERT OR IGNORE INTO file_chunks VALUES(?,?,?)",
+        [(*key, data) for key, data in changes.chunks.items()],
+    )
+    for key, held in changes.held.items():
+        if held is None:
+            connection.execute("DELETE FROM file_holders WHERE ordinal=? AND digest=?", key)
+        else:
+            statement = "INSERT OR REPLACE INTO file_holders VALUES(?,?,?)"
+            connection.execute(statement, (*key, _encode(held)))
+    for digest, name in changes.objects:
+        replaced += [str(old) for (old,) in connection.execute(_DELETE_OBJECT, (digest,))]
+        if name is not None:
+            connection.execute("INSERT INTO file_objects VALUES(?,?)", (digest, name))
+    many(
+        "INSERT OR IGNORE INTO pending_file_deletions VALUES(?)",
+        [(one,) for one in changes.released],
+    )
+    ordinals = [(ordinal,) for ordinal in purged]
+    many(
+        "INSERT OR IGNORE INTO pending_file_deletions"
+        " SELECT digest FROM file_holders WHERE ordinal=?",
+        ordinals,
+    )
+    many("DELETE FROM file_holders WHERE ordinal=?", ordinals)
+    return replaced
+
+
+def sweep(connection: apsw.Connection, rows_max: int) -> Swept:
+    """Delete about `rows_max` rows of contents without a holder, and of chunks that an object has
+    replaced. Contents of uploads stay."""
+    machine = machine_record(read_applied(connection).machine)
+    uploaded = {digest for upload in machine.uploads.values() for digest in upload.chunks}
+    execute, left, objects = connection.execute, rows_max, []
+    pending = execute(
+        "SELECT digest FROM pending_file_deletions LIMIT ?", (rows_max + len(uploaded),)
+    )
+    for (digest,) in pending.fetchall():
+        if digest in uploaded:
+            continue
+        is_held = execute("SELECT 1 FROM file_holders WHERE digest=? LIMIT 1", (digest,)).get
+        if not is_held:
+            objects += [str(name) for (name,) in execute(_DELETE_OBJECT, (digest,))]
+        if not is_held or execute(OBJECT, (digest,)).get:
+            execute(_DELETE_CHUNKS, (digest, left))
+            left -= connection.changes()
+        if left > 0:
+            execute("DELETE FROM pending_file_deletions WHERE digest=?", (digest,))
+            left -= 1
+        if left <= 0:
+            return Swept(True, objects)
+    return Swept(False, objects)

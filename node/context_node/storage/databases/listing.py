@@ -1,0 +1,244 @@
+"""Lists the stored contexts of a shard, and counts those under an id prefix.
+
+A list uses the index `listings` wherever that reads less. The index has the contexts of each term
+by last message. So a page in that order reads only its own entries, however many contexts the shard
+or the term has. With several terms the query follows the rarest, and looks up the others.
+
+Invariant: a page begins strictly after `after`, so that no context is repeated, and none is skipped
+unless it moved. SQLite compares text as UTF-8 bytes. That is the order of code points, as in
+Python.
+
+The contexts, messages and bytes under a prefix are counted without a scan for each question. The
+first question about a prefix sums its rows. After that, each flush adds its growth. The sums are
+only in memory, so they cannot differ from the rows after a crash or a snapshot.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from context_node.state.api.views import Totals
+from context_node.state.shard.context import STATUSES
+from context_node.state.shard.index_terms import EVERY, indexed_prefixes, prefix_term
+from context_node.state.shard.list_filter import ListFilter, Position
+
+SORTED_MAX: Final = 256
+"""Number of contexts below which a query sorts them, instead of searching another order for
+them."""
+
+_BATCH_MAX: Final = 4_096
+_TIMES: Final = {"-updated_at": "c.updated_at", "-last_message_at": "c.last_message_at"}
+
+_DENSITY: Final = (
+    "SELECT count(*), min(last_message_at) FROM (SELECT last_message_at FROM listings"
+    " WHERE term=? AND status=? AND last_message_at<=? ORDER BY last_message_at DESC LIMIT ?+0)"
+)
+_IN_RANGE: Final = "SELECT count(*) FROM (SELECT 1 FROM contexts WHERE id>=? AND id<? LIMIT ?+0)"
+_HAS_TERM: Final = (
+    "EXISTS (SELECT 1 FROM listings AS other WHERE other.term=? AND other.status=c.status"
+    " AND other.last_message_at=c.last_message_at AND other.id=c.id)"
+)
+_LATEST: Final = 2**63 - 1
+
+Size = tuple[int, str, int, int]
+"""(ordinal, id, messages, bytes) of a context."""
+
+PREFIXES_MAX: Final = 100_000
+"""Number of prefixes at which all sums are forgotten. Those of deleted keys would stay for ever."""
+
+_SUM: Final = (
+    "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
+    " WHERE id>=? AND id<?"
+)
+_ALL: Final = "SELECT contexts, messages, size_bytes FROM totals"
+_SIZES: Final = (
+    "SELECT id, messages, size_bytes FROM contexts"
+    " WHERE ordinal IN (SELECT value FROM json_each(?))"
+)
+
+
+class _Scan(NamedTuple):
+    """The rows that a query goes through, as `c`, and its conditions with their values."""
+
+    source: str
+    conditions: list[str]
+    values: list[Any]
+
+
+class Listings:
+    """The lists of one state database. `query` returns the rows of a statement."""
+
+    def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
+        self._query = query
+
+    def streams(
+        self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
+    ) -> list[Iterator[Position]]:
+        """The positions after `after` of the contexts with all `terms` and with the prefix and a
+        status of `wanted`. Each stream ascends, and reads `batch` rows at first. Later rows
+        show the flushes since then."""
+        if wanted.order == "-last_message_at":
+            found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
+            scans = [scan for scan in found if scan is not None]
+        else:
+            scans = self._by_other_order(wanted, terms)
+        return [self._positions(scan, wanted, after, batch) for scan in scans]
+
+    def _by_message(
+        self,
+        wanted: ListFilter,
+        terms: Sequence[int],
+        status: int,
+        after: Position | None,
+        batch: int,
+    ) -> _Scan | None:
+        """None if there is no such context."""
+        prefixes = indexed_prefixes(wanted.prefix)[-1:]
+        choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
+        has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
+        if len(choices) == 1 and has_own_term:
+            return _term_scan(choices[0], status, ())
+        term, count = self._rarest(choices, [status], -after[0] if after else _LATEST, batch)
+        if not count:
+            return None
+        if count == batch and not has_own_term and self._has_few(wanted.prefix):
+            return _context_scan([status], terms)
+        return _term_scan(term, status, terms)
+
+    def _by_other_order(self, wanted: ListFilter, terms: Sequence[int]) -> list[_Scan]:
+        if terms:
+            term, count = self._rarest(terms, wanted.statuses, _LATEST, SORTED_MAX)
+            if count < SORTED_MAX:
+                has_row = wanted.order == "-updated_at"
+                statuses = wanted.statuses if count else []
+                return [_term_scan(term, one, terms, has_row=has_row) for one in statuses]
+        return [_context_scan(wanted.statuses, terms)]
+
+    def _rarest(
+        self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
+    ) -> tuple[int, int]:
+        """The term whose next `limit` entries reach back the farthest, and the number of those."""
+        densities = []
+        for term in terms:
+            rows = [self._query(_DENSITY, (term, one, latest_ms, limit))[0] for one in statuses]
+            count = min(limit, sum(count for count, _ in rows))
+            if count < limit:
+                return term, count
+            densities.append((min(oldest for count, oldest in rows if count), term))
+        return min(densities)[1], limit
+
+    def _has_few(self, prefix: str) -> bool:
+        ((count,),) = self._query(_IN_RANGE, (prefix, prefix_end(prefix), SORTED_MAX))
+        return bool(count < SORTED_MAX)
+
+    def _positions(
+        self, scan: _Scan, wanted: ListFilter, after: Position | None, batch: int
+    ) -> Iterator[Position]:
+        while True:
+            rows = self._query(*_statement(scan, wanted, after, batch))
+            yield from rows
+            if len(rows) < batch:
+                return
+            after, batch = rows[-1], min(2 * batch, _BATCH_MAX)
+
+
+def prefix_end(prefix: str) -> str | None:
+    """Return the smallest text above all texts that begin with `prefix`; None if there is none."""
+    while prefix:
+        last = ord(prefix[-1])
+        if last < 0x10FFFF:
+            following = 0xE000 if last == 0xD7FF else last + 1
+            return prefix[:-1] + chr(following)
+        prefix = prefix[:-1]
+    return None
+
+
+class PrefixTotals:
+    """The totals of one state database. `query` returns the rows of a statement."""
+
+    def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
+        self._query = query
+        self._sums: dict[str, Totals] = {}
+        self._lengths: set[int] = set()
+        """Of the prefixes in `_sums`."""
+
+    def stored(self, prefixes: Sequence[str]) -> list[Totals]:
+        """The totals of the stored contexts whose ids begin with each prefix."""
+        if len(self._sums) >= PREFIXES_MAX:
+            self._sums.clear()
+        for prefix in prefixes:
+            if prefix not in self._sums:
+                asked = (_SUM, (prefix, prefix_end(prefix))) if prefix else (_ALL, ())
+                (row,) = self._query(*asked)
+                self._sums[prefix] = Totals(*row)
+                self._lengths.add(len(prefix))
+        return [self._sums[prefix] for prefix in prefixes]
+
+    def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
+        """By how much `stored` will differ after a flush that writes and deletes these contexts.
+        Only for prefixes that were asked for."""
+        if not self._sums:
+            return {}
+        new = [size for size in written if self._prefixes(size[1])]
+        if not new and not deleted:
+            return {}
+        ordinals = msgspec.json.encode([*deleted, *(size[0] for size in new)]).decode()
+        changes = [(id, Totals(1, messages, size)) for _, id, messages, size in new]
+        for id, messages, size in self._query(_SIZES, (ordinals,)):
+            changes.append((id, Totals(-1, -messages, -size)))
+        growth: dict[str, Totals] = {}
+        for id, change in changes:
+            for prefix in self._prefixes(id):
+                growth[prefix] = growth[prefix] + change if prefix in growth else change
+        return growth
+
+    def add(self, growth: Mapping[str, Totals]) -> None:
+        """The flush with this growth has succeeded."""
+        for prefix, change in growth.items():
+            self._sums[prefix] += change
+
+    def _prefixes(self, id: str) -> set[str]:
+        return {prefix for length in self._lengths if (prefix := id[:length]) in self._sums}
+
+
+def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
+    """The entries of `term` whose contexts have all `terms`. With `has_row`, `c` has all
+    columns."""
+    others = [other for other in terms if other != term]
+    source, entry = "listings AS c", "c"
+    if has_row:
+        source, entry = "listings AS entry CROSS JOIN contexts AS c ON c.id=entry.id", "entry"
+    conditions = [f"{entry}.term=? AND {entry}.status=?", *[_HAS_TERM] * len(others)]
+    return _Scan(source, conditions, [term, status, *others])
+
+
+def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
+    """The contexts that have all `terms`."""
+    status = statuses if len(statuses) < len(STATUSES) else []
+    conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
+    return _Scan("contexts AS c", conditions, [*status, *terms])
+
+
+def _statement(
+    scan: _Scan, wanted: ListFilter, after: Position | None, limit: int
+) -> tuple[str, list[Any]]:
+    conditions, values = [*scan.conditions], [*scan.values]
+    time = _TIMES.get(wanted.order)
+    if wanted.prefix:
+        conditions.append("c.id>=?")
+        values.append(wanted.prefix)
+        if (end := prefix_end(wanted.prefix)) is not None:
+            conditions.append("c.id<?")
+            values.append(end)
+    if after is not None and time is None:
+        conditions.append("c.id>?")
+        values.append(after[1])
+    elif after is not None:
+        conditions.append(f"{time}<=? AND ({time}<? OR c.id>?)")
+        values += [-after[0], -after[0], after[1]]
+    rank, order = ("0", "c.id") if time is None else (f"-{time}", f"{time} DESC, c.id")
+    where = " AND ".join(conditions) or "1"
+    # SQLite prepares a statement again for each new value of a bare LIMIT parameter.
+    statement = f"SELECT {rank}, c.id FROM {scan.source} WHERE {where} ORDER BY {order} LIMIT ?+0"
+    return statement, [*values, limit]

@@ -1,0 +1,83 @@
+"""Compresses pending messages and hashes their words ahead of a flush, which holds the event loop.
+
+    for step in prepared.steps_for(changes):
+        step.run()
+        await asyncio.sleep(0)
+
+The results are looked up by content, so the changes may go on in the meantime.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from context_node._native import hash_words
+from context_node.messages.texts import message_text
+from context_node.state.search.words import iter_stems
+from context_node.state.shard.changes import Changes
+from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
+
+UNPREPARED_BYTES_MAX = 64 << 10
+"""Size of messages that a flush may prepare itself. That takes some 4 ms."""
+
+PART_BYTES = 200
+"""To find the words of a part takes as long as so many more bytes would."""
+
+CHECKED_BYTES_MIN = 16 << 10
+"""Smaller changes cannot have enough parts to matter."""
+
+Words = tuple[int, bytes]
+"""The number of a message's words, and the sorted 32-bit hashes of the different ones."""
+
+
+class Step(NamedTuple):
+    """Prepares one message, in any thread. Its time grows with `size_bytes`."""
+
+    size_bytes: int
+    run: Callable[[], None]
+
+
+def words_of(body: bytes) -> Words:
+    """The words of a stored message."""
+    return hash_words(iter_stems(message_text(body)))
+
+
+class PreparedRows:
+    """The results for one flush. A method computes what was not prepared."""
+
+    def __init__(self, *, has_index: bool) -> None:
+        self._has_index = has_index
+        self._packed: dict[tuple[bytes, bytes], bytes] = {}
+        self._words: dict[bytes, Words] = {}
+        """By the body of a new message, or by the packed form of a loaded one."""
+
+    def packed(self, body: bytes, info: bytes) -> bytes:
+        return (self._packed and self._packed.get((body, info))) or pack(body, info)
+
+    def words(self, body: bytes) -> Words:
+        return (self._words and self._words.get(body)) or words_of(body)
+
+    def loaded_words(self, packed: bytes) -> Words:
+        return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
+
+    def steps_for(self, changes: Changes) -> list[Step]:
+        """What prepares these changes; nothing if little is left."""
+        if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
+            return []
+        new = [row[1:] for row in changes.messages if row[1:] not in self._packed]
+        batches = [one.batch for one in changes.loaded] if self._has_index else []
+        loaded = [each for batch in batches for each in batch.messages if each not in self._words]
+        steps = [
+            Step(len(body) + PART_BYTES * body.count(b'"type":'), partial(self._add, body, info))
+            for body, info in new
+        ]
+        steps += [Step(unpacked_bytes(each), partial(self._add_loaded, each)) for each in loaded]
+        return steps if sum([step.size_bytes for step in steps]) > UNPREPARED_BYTES_MAX else []
+
+    def _add(self, body: bytes, info: bytes) -> None:
+        self._packed[body, info] = pack(body, info)
+        if self._has_index:
+            self._words[body] = self.words(body)
+
+    def _add_loaded(self, packed: bytes) -> None:
+        self._words[packed] = self.loaded_words(packed)

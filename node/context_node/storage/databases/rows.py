@@ -1,0 +1,281 @@
+"""The rows of a state database, and how the state machine is mapped to them and back.
+
+Records, bodies and results are packed by `contexts/` and opaque to the tables.
+
+Invariant: the rows are exactly the changes of commands up to the applied index. Contexts that are
+read back equal the original ones (W5).
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import msgspec
+
+from context_node.state.api.results import CommandResult
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.changes import Changes, LoadedBatch
+from context_node.state.shard.cluster_state import ClusterState
+from context_node.state.shard.context import (
+    ContextMeta,
+    context_size_bytes,
+    is_over_budget,
+    saved_tokens,
+)
+from context_node.state.shard.file_state import Upload
+from context_node.state.shard.index_terms import index_terms
+from context_node.state.shard.loads import RestoreProgress
+from context_node.state.shard.policies import (
+    StoredPolicy,
+    parse_policy,
+    policy_decoder,
+    policy_encoder,
+)
+from context_node.state.shard.retention import RetentionState, retention_ms
+from context_node.state.shard.sharing import Withdrawal
+from context_node.state.window.preambles import (
+    NO_PREAMBLE,
+    Preamble,
+    decode_preamble,
+    encode_preamble,
+)
+
+_encode = msgspec.msgpack.Encoder().encode
+decode_result: Callable[[bytes], CommandResult] = msgspec.msgpack.Decoder(CommandResult).decode
+
+
+@dataclass(frozen=True, slots=True)
+class Applied:
+    """The progress of a database: it holds the effects of all entries up to `index`, and no
+    others."""
+
+    index: int
+    term: int
+    """The term of entry `index`."""
+    conf_state: bytes
+    """The Raft configuration at `index`, packed."""
+    clock_ms: int
+    """The shard's command time, Unix milliseconds."""
+    machine: bytes = b""
+    """Other state of the state machine, packed."""
+
+
+NOTHING_APPLIED: Final = Applied(0, 0, b"", 0)
+
+
+class ContextRow(NamedTuple):
+    """A context. `ordinal` in [1, 2**31) is never reused; times are Unix milliseconds; `metadata`
+    is JSON."""
+
+    ordinal: int
+    id: str
+    status: int
+    created_at: int
+    updated_at: int
+    metadata: str
+    record: bytes
+    messages: int
+    """Length of its history."""
+    size_bytes: int
+    """See `context_size_bytes`."""
+    saved_tokens: int
+    over_budget: int
+    """0 or 1."""
+    last_message_at: int
+    terms: str
+    """Its terms in the index of lists (`index_terms`), as a JSON array."""
+    expires_at: int | None = None
+    """When its own retention ends; None without one."""
+
+
+class ShardTotals(NamedTuple):
+    """The number of all `ContextRow`s of a database, the sums of their columns, and the size of
+    its used pages."""
+
+    contexts: int
+    messages: int
+    saved_tokens: int
+    over_budget: int
+    database_bytes: int
+
+
+class RewriteRow(NamedTuple):
+    """The window that a rewrite left (`RewriteRecord`), and the version that it made."""
+
+    version: int
+    record: bytes
+
+
+class StateDigest(NamedTuple):
+    """The hash of a state at an applied index."""
+
+    applied_index: int
+    digest: bytes
+    """Empty if the state could not be hashed at that index."""
+
+
+class PolicyRow(NamedTuple):
+    """The shard's copy of a named policy; `deleted` is 0 or 1."""
+
+    name: str
+    generation: int
+    deleted: int
+    record: bytes
+
+
+@dataclass(slots=True)
+class StateChanges:
+    """What one flush writes, in one transaction with `applied`: the `changes` of the state machine,
+    and the rows of the contexts and policies that these only name.
+
+    Contexts are deleted and messages trimmed before new messages and keys are written. A row
+    replaces an existing one with the same key.
+    """
+
+    applied: Applied
+    changes: Changes = field(default_factory=Changes)
+    contexts: list[ContextRow] = field(default_factory=list)
+    keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
+    """(ordinal, key, number, at, digest, result)."""
+    policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
+    """As `PolicyRow`."""
+    preambles: list[tuple[int, bytes]] = field(default_factory=list)
+    """(ordinal, record)."""
+
+
+class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
+    """State of the state machine other than contexts and policies."""
+
+    next_ordinal: int = 1
+    cluster: bytes = b""
+    erasures: tuple[tuple[str, int], ...] = ()
+    archive_id: str = ""
+    archive_epoch: int = 0
+    has_trimmed: bool = False
+    restore: RestoreProgress = RestoreProgress()
+    uploads: dict[bytes, Upload] = {}
+    retention: RetentionState = RetentionState()
+    keys_since_ms: int = 0
+    erased_messages: int = 0
+    reached_ms: int = 0
+    withdrawals: dict[int, Withdrawal] = {}
+    withdrawn_index: int = 0
+
+
+_machines = msgspec.msgpack.Decoder(MachineRecord)
+
+
+def machine_record(data: bytes) -> MachineRecord:
+    """Decode `Applied.machine`."""
+    return _machines.decode(data) if data else MachineRecord()
+
+
+def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Applied:
+    """The progress of a state machine, for its database."""
+    record = MachineRecord(
+        next_ordinal=machine.next_ordinal,
+        cluster=machine.cluster.encode(),
+        erasures=tuple(machine.erasures),
+        archive_id=machine.archive_id,
+        archive_epoch=machine.archive_epoch,
+        has_trimmed=machine.has_trimmed,
+        restore=machine.restore,
+        uploads=machine.uploads,
+        retention=machine.retention,
+        keys_since_ms=machine.keys_since_ms,
+        erased_messages=machine.erased_messages,
+        reached_ms=machine.reached_ms,
+        withdrawals=machine.withdrawals,
+        withdrawn_index=machine.withdrawn_index,
+    )
+    return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
+
+
+def state_changes(machine: Machine, index: int, term: int, conf_state: bytes) -> StateChanges:
+    """Convert the machine's changes to rows, together with the applied index that they belong
+    to."""
+    changes = machine.changes
+    rows = StateChanges(to_applied(machine, index, term, conf_state), changes)
+    for context in changes.contexts.values():
+        meta, ordinal = context.meta, context.ordinal
+        rows.contexts.append(
+            context_row(
+                ordinal, context.id, meta, context.record(), context.preamble, context.index_terms()
+            )
+        )
+        if ordinal in changes.preambles:
+            rows.preambles.append((ordinal, encode_preamble(context.preamble)))
+        for key, kept in context.fresh_keys.items():
+            rows.keys.append(
+                (ordinal, key, kept.number, kept.at_ms, kept.digest, _encode(kept.result))
+            )
+    for name in sorted(changes.policies):
+        policy = machine.policies[name]
+        record = policy_encoder.encode(StoredPolicy(policy.record, policy.users, policy.sizes))
+        rows.policies.append((name, policy.record.generation, int(policy.record.deleted), record))
+    for loaded in changes.loaded:
+        _add_loaded(rows, loaded)
+    return rows
+
+
+def context_row(
+    ordinal: int,
+    context_id: str,
+    meta: ContextMeta,
+    record: bytes,
+    own: Preamble,
+    terms: Iterable[int],
+) -> ContextRow:
+    """The row of a context. `meta` must be that of the record: `Context.record` notes the window's
+    tokens in it."""
+    times = meta.created_at_ms, meta.updated_at_ms
+    sizes = (
+        meta.last_seq,
+        context_size_bytes(meta, own),
+        saved_tokens(meta),
+        int(is_over_budget(meta)),
+    )
+    listed = meta.last_message_at_ms, msgspec.json.encode(sorted(terms)).decode()
+    own_ms = retention_ms(meta.config.retention)
+    expires_at = None if own_ms is None else meta.updated_at_ms + own_ms
+    return ContextRow(
+        ordinal,
+        context_id,
+        meta.status,
+        *times,
+        meta.metadata.decode(),
+        record,
+        *sizes,
+        *listed,
+        expires_at,
+    )
+
+
+def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
+    """The state machine of a database, with no context loaded."""
+    kept = machine_record(applied.machine)
+    machine = Machine(clock_ms=applied.clock_ms, next_ordinal=kept.next_ordinal)
+    machine.cluster = ClusterState.decode(kept.cluster)
+    machine.erasures = dict.fromkeys(kept.erasures)
+    machine.archive_id, machine.archive_epoch = kept.archive_id, kept.archive_epoch
+    machine.has_trimmed, machine.restore = kept.has_trimmed, kept.restore
+    machine.uploads = kept.uploads
+    machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
+    machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
+    machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
+    for row in policies:
+        stored = policy_decoder.decode(row.record)
+        machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
+    return machine
+
+
+def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
+    """Add the row and the preamble of the context whose load ends with this batch, if any."""
+    ordinal, batch, meta = loaded
+    if (end := batch.end) is None or meta is None:
+        return
+    own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
+    terms = index_terms(end.id, meta.metadata)
+    rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
+    if end.preamble:
+        rows.preambles.append((ordinal, end.preamble))

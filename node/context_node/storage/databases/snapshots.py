@@ -1,0 +1,230 @@
+"""Snapshots of a shard: a consistent copy of its database, described by a manifest, sent in chunks,
+and installed as a new generation.
+
+Invariants
+- Index, term and configuration of a snapshot are read from the copied file, never from memory.
+- A received snapshot becomes a generation only if all checksums match and its database agrees with
+  the manifest.
+- A generation is durable under its name before the log names it (P6). The next start removes files
+  that the log does not name.
+"""
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import blake2b
+
+import apsw
+import msgspec
+
+from context_node.storage.databases.state_store import StateOptions, StateStore
+from context_node.storage.disk import DiskAccess, Worker
+from context_node.storage.errors import DiskFull, StorageError, storage_error
+from context_node.storage.sqlite import MARK_SUFFIX, abandon, check_pages, connect
+
+CHUNK_BYTES = 1 << 20
+CHUNKS_MAX = 1 << 20
+
+
+class SnapshotRefused(Exception):
+    """A chunk, a manifest or the received database is invalid. Nothing was installed."""
+
+
+class Manifest(msgspec.Struct, frozen=True, array_like=True):
+    """Describes a snapshot, which holds everything up to log entry `index` of `term` and the Raft
+    configuration at that index.
+
+    The file of `size_bytes` is cut into chunks of `chunk_bytes`; the last may be shorter.
+    `checksums` has the BLAKE2b hash of each.
+    """
+
+    shard: int
+    index: int
+    term: int
+    conf_state: bytes
+    size_bytes: int
+    chunk_bytes: int
+    checksums: tuple[bytes, ...]
+
+    def check(self, number: int, chunk: bytes) -> None:
+        """Raise `SnapshotRefused` unless this is chunk `number`."""
+        if not 0 <= number < len(self.checksums) or _checksum(chunk) != self.checksums[number]:
+            raise SnapshotRefused(
+                f"chunk {number} of the snapshot of shard {self.shard} is damaged"
+            )
+
+    def encode(self) -> bytes:
+        """Encode for a peer and for the data of a Raft snapshot."""
+        return msgspec.msgpack.encode(self)
+
+    @staticmethod
+    def decode(data: bytes) -> "Manifest":
+        """The inverse of `encode`. Raises `SnapshotRefused` for an invalid manifest."""
+        try:
+            manifest = _manifests.decode(data)
+        except msgspec.MsgspecError as error:
+            raise SnapshotRefused(f"not a manifest: {error}") from error
+        chunks = -(-manifest.size_bytes // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else -1
+        if not 0 < chunks == len(manifest.checksums) <= CHUNKS_MAX or manifest.index < 1:
+            raise SnapshotRefused("the manifest contradicts itself")
+        return manifest
+
+
+_manifests = msgspec.msgpack.Decoder(Manifest)
+
+
+class Snapshot:
+    """A copy of a shard on this node's disk. It is sent chunk by chunk and then discarded."""
+
+    def __init__(self, manifest: Manifest, path: str, disk: DiskAccess) -> None:
+        self.manifest = manifest
+        self._path = path
+        self._disk = disk
+
+    def chunk(self, number: int) -> bytes:
+        """Read chunk `number`, counted from 0. Blocks; call it in a thread. Raises `OSError`, and
+        `SnapshotRefused` if the copy is damaged."""
+        size = self.manifest.chunk_bytes
+        chunk = self._disk.read_at(self._path, number * size, size)
+        self.manifest.check(number, chunk)
+        return chunk
+
+    def discard(self) -> None:
+        """Remove the copy. May be repeated."""
+        if self._disk.exists(self._path):
+            self._disk.remove(self._path)
+
+
+async def take(
+    store: StateStore, path: str, worker: Worker, disk: DiskAccess, chunk_bytes: int = CHUNK_BYTES
+) -> Snapshot:
+    """Copy a state database to `path`. Flushes may continue; the copy contains none that began
+    later.
+
+    The caller flushes the replica first. Raises `StorageError` if the copy cannot be written.
+    """
+
+    def copy() -> Manifest:
+        applied = store.backup(path)
+        checksums: list[bytes] = []
+        size = 0
+        while chunk := disk.read_at(path, size, chunk_bytes):
+            checksums.append(_checksum(chunk))
+            size += len(chunk)
+        # After the hashes: they would cover damage that came before them.
+        _check_database(path, disk)
+        return Manifest(
+            shard=store.shard,
+            index=applied.index,
+            term=applied.term,
+            conf_state=applied.conf_state,
+            size_bytes=size,
+            chunk_bytes=chunk_bytes,
+            checksums=tuple(checksums),
+        )
+
+    try:
+        manifest: Manifest = await worker.run(copy)
+    except (OSError, StorageError) as error:
+        with suppress(OSError, apsw.Error):
+            for leftover in (path, path + ".partial"):
+                remove_database(leftover, disk)
+        raise storage_error(path, "snapshot", error) from error
+    return Snapshot(manifest, path, disk)
+
+
+class IncomingSnapshot:
+    """A snapshot that is being received. It accepts chunks in any order, also repeated ones, and
+    becomes a database that the log may name.
+
+    All methods block on the disk; call them in a thread. `path` is the name of the database as a
+    generation.
+    """
+
+    def __init__(self, manifest: Manifest, path: str, options: StateOptions) -> None:
+        self.manifest = manifest
+        self.path = path
+        self.is_named = False
+        """Set before the commit that names this database in the log. If its outcome is unknown, the
+        file must stay: the next start decides."""
+        self._options = options
+        self._partial = path + ".partial"
+        self._missing = set(range(len(manifest.checksums)))
+
+    @property
+    def missing(self) -> Sequence[int]:
+        """The numbers of the missing chunks, ascending."""
+        return sorted(self._missing)
+
+    def add(self, number: int, chunk: bytes) -> None:
+        """Store a chunk. Raises `SnapshotRefused` if it does not match the manifest, and `OSError`
+        if it cannot be written."""
+        manifest = self.manifest
+        manifest.check(number, chunk)
+        if number in self._missing:
+            self._options.disk.write_at(self._partial, number * manifest.chunk_bytes, chunk)
+            self._missing.discard(number)
+
+    def finish(self) -> None:
+        """Check the complete database and make it durable under its name (P6).
+
+        Raises `SnapshotRefused` if chunks are missing or the database does not match the manifest,
+        and `OSError` or `StorageError` if the disk fails.
+        """
+        manifest, disk = self.manifest, self._options.disk
+        if self._missing:
+            raise SnapshotRefused(
+                f"{len(self._missing)} chunks of the snapshot of shard {manifest.shard} are missing"
+            )
+        try:
+            _check_database(self._partial, disk)
+            store = StateStore(self._partial, manifest.shard, self._options)
+        except StorageError as error:
+            if isinstance(error, DiskFull) or isinstance(error.cause, apsw.IOError | OSError):
+                raise
+            raise SnapshotRefused(
+                f"the snapshot of shard {manifest.shard} is not a state of that shard: {error}"
+            ) from error
+        applied = store.applied()
+        store.close()
+        if (applied.index, applied.term, applied.conf_state) != (
+            manifest.index,
+            manifest.term,
+            manifest.conf_state,
+        ):
+            raise SnapshotRefused(
+                f"the snapshot of shard {manifest.shard} is at entry {applied.index}, not"
+                f" {manifest.index}"
+            )
+        disk.sync_file(self._partial)
+        disk.rename(self._partial, self.path)
+        remove_database(self._partial, disk)
+        disk.sync_directory(os.path.dirname(self.path))
+
+    def discard(self) -> None:
+        """Remove the received files, but keep a database that the log may name. May be repeated."""
+        for path in (self._partial,) if self.is_named else (self._partial, self.path):
+            remove_database(path, self._options.disk)
+
+
+def remove_database(path: str, disk: DiskAccess) -> None:
+    """Remove a database with its WAL, journal and mark."""
+    for name in (path + MARK_SUFFIX, path, path + "-wal", path + "-journal"):
+        if disk.exists(name):
+            disk.remove(name)
+
+
+def _check_database(path: str, disk: DiskAccess) -> None:
+    """Check every page of a database without a WAL. Raises `StorageError`."""
+    try:
+        connection = connect(path, disk)
+    except apsw.Error as error:
+        raise storage_error(path, "open", error) from error
+    try:
+        check_pages(connection, path)
+    finally:
+        abandon(connection)
+
+
+def _checksum(chunk: bytes) -> bytes:
+    return blake2b(chunk, digest_size=16).digest()

@@ -1,0 +1,631 @@
+"""The state database of one replica: a SQLite file for each generation of its state.
+
+Invariants
+- The effects of log entries and the applied index change in one transaction. After a crash the
+  database holds exactly the effects of the entries up to its applied index, and the log is replayed
+  from there (H3).
+- A flush is durable only after `checkpoint` returned True for its applied index. The log may
+  be truncated up to there and no further (P7). The value of `applied` right after opening is
+  durable, because opening rewrites the WAL (P9).
+- An error that leaves the disk in doubt poisons the store: every later call raises (P10). A full
+  disk does not: the flush changed nothing and may be repeated. Nor does corruption: it fails only
+  the calls that need a damaged page, and sets `corruption`.
+
+Threads: reads and `flush` run on the owner's thread, the event loop. `checkpoint`, `vacuum`,
+`shrink`, `scrub`, `backup`, `read`, `reader` and `digest` are for a worker. They open a second
+connection; with a single one, every read of the shard would wait for a checkpoint's fsync.
+Reads continue in the meantime, but the owner must not flush during the first three. With
+`exclusive` (a disk without shared memory), all calls share one connection and must not overlap.
+"""
+
+import hashlib
+import os
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from copy import copy as shallow_copy
+from dataclasses import dataclass
+from typing import Any, Final
+
+import apsw
+import apsw.sqlite_extra
+import msgspec
+import zstandard
+
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.context import SEQ_MASK, BodyInfoRow, BodyRow, IdRow, KeyRow, rowid
+from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.state.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
+from context_node.state.window.ranges import Range
+from context_node.storage.databases import files, search_index
+from context_node.storage.databases import tables as sql
+from context_node.storage.databases.audit import add_events
+from context_node.storage.databases.listing import Listings, PrefixTotals
+from context_node.storage.databases.packing import unpack
+from context_node.storage.databases.prepared_rows import PreparedRows
+from context_node.storage.databases.rows import (
+    NOTHING_APPLIED,
+    Applied,
+    ContextRow,
+    PolicyRow,
+    RewriteRow,
+    ShardTotals,
+    StateChanges,
+    StateDigest,
+    decode_result,
+)
+from context_node.storage.disk import REAL_DISK, DiskAccess
+from context_node.storage.errors import (
+    DiskFull,
+    StorageCorrupt,
+    StorageError,
+    StorageFailed,
+    storage_error,
+)
+from context_node.storage.sqlite import (
+    CACHE_BYTES_MIN,
+    PAGE_BYTES,
+    WAL_FRAME_BYTES,
+    WAL_KEEP_BYTES,
+    DatabaseOptions,
+    Synchronous,
+    abandon,
+    check_pages,
+    connect,
+    open_database,
+    open_second_connection,
+    pages_written,
+)
+
+SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
+"""Maximum size of the rows of deleted contexts that one flush removes. It bounds how long a purge
+holds the event loop, and how much the WAL grows."""
+
+STEP_BYTES: Final = 2 << 20
+"""About how much a worker deletes or moves between two checkpoints. The WAL grows by as much, which
+must fit into the reserve of a full disk."""
+
+NAME_BYTES: Final = 12
+"""Among a million names of one context, two have the same hash with a probability of 1e-17."""
+
+_VACUUM_FILE_STEPS: Final = 32
+_DROPPED_OBJECTS_MAX: Final = 10_000
+_MESSAGES: Final = (
+    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id BETWEEN ? AND ? ORDER BY row_id"
+)
+_REWRITES: Final = (
+    "SELECT version, record FROM rewrites WHERE ordinal=? AND version BETWEEN ? AND ?"
+    " ORDER BY version"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class StateOptions:
+    """How a state database is opened."""
+
+    cache_bytes: int = CACHE_BYTES_MIN
+    """Page cache."""
+    synchronous: Synchronous = "NORMAL"
+    """OFF exists for the test that shows the loss."""
+    exclusive: bool = False
+    """See the module's docstring."""
+    has_index: bool = True
+    """Whether new messages are indexed for search."""
+    disk: DiskAccess = REAL_DISK
+    on_corruption: Callable[[StorageCorrupt], None] = lambda _error: None
+    """Called, in any thread, for the first corruption that an open store finds."""
+
+
+class StateStore:
+    """An open state database."""
+
+    def __init__(self, path: str, shard: int, options: StateOptions = StateOptions()) -> None:
+        """Open the database of `shard` at `path`, or create an empty one.
+
+        Raises `StorageError`, also for another shard's file or a format that this version does not
+        read.
+        """
+        self.path = path
+        self.shard = shard
+        self._options = options
+        self._poison: StorageError | None = None
+        self.corruption: StorageCorrupt | None = None
+        """The first damage that was found."""
+        self._database, self._mark = open_database(
+            path,
+            DatabaseOptions(
+                synchronous=options.synchronous,
+                cache_bytes=options.cache_bytes,
+                exclusive=options.exclusive,
+                secure_delete=True,
+                disk=options.disk,
+            ),
+        )
+        self._execute = self._database.execute
+        self.totals = PrefixTotals(self.query)
+        self.files = files.StoredFiles(self.query)
+        self.dropped_objects: deque[str] = deque(maxlen=_DROPPED_OBJECTS_MAX)
+        """Names of objects that may be deleted. A later search for orphans finds forgotten ones."""
+        self.listings = Listings(self.query)
+        self.search = search_index.SearchIndex(self.query)
+        self.prepared = PreparedRows(has_index=options.has_index)
+        """For the next flush."""
+        try:
+            self._applied = self._initialize()
+            self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
+            """As of the last flush."""
+            self.has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
+            """Whether `sweep_files` may have work."""
+            self.is_index_due = (
+                options.has_index and not self._execute(search_index.IS_COMPLETE).get
+            )
+            """Whether `fill_index` has work."""
+            self.file_bytes = 0
+            """Size of the database without its WAL, as of the last checkpoint."""
+            self.spare_bytes = 0
+            """Size of its free pages at that time, which `shrink` gives back."""
+            self._measure(self._database)
+        except (
+            apsw.Error,
+            OSError,
+            StorageError,
+            KeyError,
+            TypeError,
+            ValueError,
+        ) as error:  # the last three: rows with impossible values
+            abandon(self._database)
+            raise storage_error(path, "open", error, self._database) from error
+        self._pages = self._wal_start = pages_written(self._database)
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def applied(self) -> Applied:
+        """The progress of the database, from memory; `NOTHING_APPLIED` when new."""
+        return self._applied
+
+    def context_by_id(self, context_id: str) -> ContextRow | None:
+        """The context with this id; None if there is none."""
+        row = self._one(sql.CONTEXTS + " WHERE id=?", (context_id,))
+        return ContextRow(*row) if row is not None else None
+
+    def records(self, context_ids: Sequence[str]) -> list[tuple[str, int, bytes]]:
+        """(id, ordinal, record) of those of the contexts that exist."""
+        return self.query(sql.RECORDS, (msgspec.json.encode(context_ids).decode(),))
+
+    def context_by_ordinal(self, ordinal: int) -> ContextRow | None:
+        """The context with this ordinal; None if there is none."""
+        row = self._one(sql.CONTEXTS + " WHERE ordinal=?", (ordinal,))
+        return ContextRow(*row) if row is not None else None
+
+    def preamble(self, ordinal: int) -> Preamble:
+        """The own instructions and tools of a context."""
+        row = self._one("SELECT record FROM preambles WHERE ordinal=?", (ordinal,))
+        return NO_PREAMBLE if row is None else decode_preamble(row[0])
+
+    def messages(self, ordinal: int, ranges: Iterable[Range]) -> list[BodyInfoRow]:
+        """Return (seq, body, info) of the messages in `ranges`, which include both ends, in the
+        order of the ranges."""
+        found: list[BodyInfoRow] = []
+        for first, last in ranges:
+            found += self._unpacked(_MESSAGES, _rowids(ordinal, first, last))
+        return found
+
+    def page(
+        self, ordinal: int, first: int, last: int, limit: int, reverse: bool = False
+    ) -> list[BodyRow]:
+        """Return (seq, body) of at most `limit` messages with seq in [first, last], descending if
+        `reverse`."""
+        statement = _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?")
+        found = self._unpacked(statement, (*_rowids(ordinal, first, last), limit))
+        return [(seq, body) for seq, body, _ in found]
+
+    def message_ids(self, ordinal: int, ids: Iterable[str]) -> dict[str, IdRow]:
+        """Return the rows of the known ones among these message ids."""
+        statement = (
+            "SELECT seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id=?"
+        )
+        rows = ((name, self._one(statement, (ordinal, name_hash(name)))) for name in ids)
+        return {name: IdRow(*row) for name, row in rows if row is not None}
+
+    def patched_rows(
+        self, ordinal: int, first: int, last: int, after_revision: int = 0
+    ) -> dict[int, PatchedRow]:
+        """By seq, the patched metadata of the messages [first, last], if it is newer."""
+        rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
+        return {row[0]: PatchedRow(*row) for row in rows}
+
+    def key(self, ordinal: int, key: str) -> KeyRow | None:
+        """The stored idempotency key; None if it is unknown."""
+        row = self._one(
+            "SELECT number, at, digest, result FROM keys WHERE ordinal=? AND key=?",
+            (ordinal, name_hash(key)),
+        )
+        if row is None:
+            return None
+        number, at_ms, digest, result = row
+        return KeyRow(number, at_ms, digest, decode_result(result))
+
+    def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
+        """Return the rewrites with version in [first, last], ascending: all, or `limit`."""
+        rows = self.query(_REWRITES + " LIMIT ?", (ordinal, first, last, limit))
+        return [RewriteRow(*row) for row in rows]
+
+    def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
+        """The newest rewrite up to this version; None if there was none."""
+        row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
+        return RewriteRow(*row) if row is not None else None
+
+    def query(self, statement: str, values: Sequence[Any] = ()) -> list[Any]:
+        """The rows of a query. Other modules of this package build their own."""
+        if self._poison is not None:
+            self._check_usable()
+        try:
+            return self._execute(statement, values).fetchall()
+        except (apsw.Error, UnicodeDecodeError) as error:
+            raise self._fail("read", error) from error
+
+    def policies(self) -> list[PolicyRow]:
+        """All named policies, ordered by name."""
+        rows = self.query("SELECT name, generation, deleted, record FROM policies ORDER BY name")
+        return [PolicyRow(*row) for row in rows]
+
+    def list_contexts(self, *, after: str | None = None, limit: int) -> list[ContextRow]:
+        """The first `limit` contexts by id, after the id `after`. `listings` has filters."""
+        rows = self.query(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
+        return [ContextRow(*row) for row in rows]
+
+    # --- writing ------------------------------------------------------------------------------
+
+    def flush(self, flush: StateChanges) -> None:
+        """Write `flush` in one transaction, without fsync.
+
+        Raises `DiskFull` or `StorageFailed`, with nothing written, and `ValueError` if the applied
+        index would decrease.
+        """
+        self._check_usable()
+        if flush.applied.index < self._applied.index:
+            raise ValueError(f"applied index {flush.applied.index} is below {self._applied.index}")
+        changes = flush.changes
+        sizes = ((row.ordinal, row.id, row.messages, row.size_bytes) for row in flush.contexts)
+        growth = self.totals.growth(sizes, changes.purged)
+        has_index = self._options.has_index
+        prepared, self.prepared = self.prepared, PreparedRows(has_index=has_index)
+        try:
+            with self._transaction(self._database):
+                self._write(flush, prepared)
+                search_index.write(self._database, changes, prepared, is_on=has_index)
+                replaced = []
+                if changes.files or changes.purged:
+                    replaced = files.write(self._database, changes.files, changes.purged)
+                has_files_to_sweep = bool(self._execute(files.HAS_PENDING_DELETIONS).get)
+                sql.sweep(self._database, SWEEP_BYTES_PER_FLUSH)
+                shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
+        except (
+            apsw.FullError,
+            apsw.IOError,
+            apsw.CorruptError,
+            apsw.BusyError,
+            apsw.NotADBError,
+        ) as error:
+            raise self._fail("flush", error) from error
+        self._applied, self.shard_totals = flush.applied, shard_totals
+        self.has_files_to_sweep = has_files_to_sweep
+        self.dropped_objects += replaced
+        self.totals.add(growth)
+        self._pages = pages_written(self._database)
+
+    @property
+    def wal_bytes(self) -> int:
+        """Bytes written to the WAL since the last complete checkpoint."""
+        return (self._pages - self._wal_start) * WAL_FRAME_BYTES
+
+    # --- for a worker -------------------------------------------------------------------------
+
+    def checkpoint(self, wal_keep_bytes: int = WAL_KEEP_BYTES) -> bool:
+        """Make all flushed changes durable, and restart the WAL. Its file is used again, or emptied
+        if it is larger than `wal_keep_bytes`.
+
+        Returns whether everything up to the applied index is fsynced, so that the log may be
+        truncated up to there. Otherwise try again later.
+        """
+        written = self._pages
+        with self._worker_connection("checkpoint") as connection:
+            complete = self._mark.checkpoint(connection)
+            self._measure(connection)
+            if complete and self._options.disk.size(self.path + "-wal") > wal_keep_bytes:
+                # If a reader is in the way, the next checkpoint tries again.
+                self._mark.checkpoint(connection, truncate=True)
+        if complete:
+            self._wal_start = written
+        return complete
+
+    def sweep_files(self, bytes_max: int) -> int:
+        """Delete about `bytes_max` of chunks that nothing needs. The owner must not flush during
+        the call. Returns the number of bytes that it has added to the WAL."""
+        with self._worker_connection("sweep") as connection:
+            before = pages_written(connection)
+            with self._transaction(connection):
+                rows_max = -(-bytes_max // CHUNK_BYTES)
+                self.has_files_to_sweep, objects = files.sweep(connection, rows_max)
+            self.dropped_objects += objects
+            return (pages_written(connection) - before) * WAL_FRAME_BYTES
+
+    def fill_index(self, bytes_max: int) -> None:
+        """Index about `bytes_max` of the messages that were stored while the index was off. The
+        owner must not flush during the call."""
+        with self._worker_connection("index") as connection:
+            with self._transaction(connection):
+                is_complete = search_index.add_missing(connection, bytes_max)
+            self.is_index_due = not is_complete
+
+    def vacuum(self, step_bytes: int = STEP_BYTES) -> bool:
+        """Remove the bytes of deleted rows from the files; `secure_delete` overwrote them when they
+        were freed. It checkpoints each time that it has deleted about `step_bytes`.
+
+        Returns False if a reader was in the way, or many chunks of files are left. Try again then.
+        """
+        for _ in range(_VACUUM_FILE_STEPS):
+            if self.has_files_to_sweep and self.sweep_files(step_bytes) and not self.checkpoint():
+                return False
+        written = self._pages
+        with self._worker_connection("vacuum") as connection:
+            has_rows = True
+            while has_rows:
+                try:
+                    with self._transaction(connection):
+                        has_rows = sql.sweep(connection, step_bytes, must_advance=True)
+                except apsw.BusyError:
+                    return False
+                if not self._mark.checkpoint(connection, truncate=not has_rows):
+                    return False
+            self._measure(connection)
+        self._wal_start = written
+        return not self.has_files_to_sweep
+
+    def shrink(self, bytes_max: int) -> None:
+        """Move the last pages into about `bytes_max` of free ones. The file becomes as much smaller
+        at the next checkpoint."""
+        with self._worker_connection("shrink") as connection, self._transaction(connection):
+            pages = -(-bytes_max // PAGE_BYTES)
+            connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
+
+    def scrub(self, first: int, count: int) -> int | None:
+        """Check pages [first, first + count) of the file, counted from 0. Returns the number of all
+        its pages; None if it needs a complete checkpoint first. Raises `StorageError`."""
+        with self._worker_connection("scrub", poisons=False) as connection:
+            return (
+                None if self._mark.needs_wal else check_pages(connection, self.path, first, count)
+            )
+
+    def backup(self, path: str) -> Applied:
+        """Write a consistent copy to `path`, durable with its name. Returns the progress of the
+        copy, read from the copy.
+
+        Flushes may continue. An existing file is replaced only by a complete copy.
+        """
+        partial, disk = path + ".partial", self._options.disk
+        with self._worker_connection("backup", poisons=False) as connection:
+            for leftover in (partial, partial + "-journal", partial + "-wal"):
+                if disk.exists(leftover):
+                    disk.remove(leftover)
+            copy = connect(partial, disk)
+            try:
+                # The copy is in WAL mode too. With an exclusive lock it needs no index file.
+                copy.pragma("locking_mode", "EXCLUSIVE")
+                copy.pragma("journal_mode", "OFF")  # a failed copy is discarded
+                copy.pragma("synchronous", "OFF")  # synced once, below
+                with copy.backup("main", connection, "main") as backup:
+                    # In one step: the copy has the state of one moment, and concurrent changes do
+                    # not restart it.
+                    backup.step(-1)
+                applied = sql.read_applied(copy)
+            finally:
+                copy.close()
+            disk.sync_file(partial)
+            disk.rename(partial, path)
+            disk.sync_directory(os.path.dirname(path) or ".")
+        return applied
+
+    def read(self, job: Callable[[apsw.Connection], bytes]) -> bytes:
+        """Run a job that only reads. Flushes may continue. Raises `StorageError`."""
+        with self._worker_connection("read", poisons=False) as connection:
+            return job(connection)
+
+    @contextmanager
+    def reader(self) -> Iterator["StateStore"]:
+        """The store on a connection of its own, to read contexts with their rows."""
+        with self._worker_connection("read", poisons=False) as connection:
+            reader = shallow_copy(self)
+            reader._database, reader._execute = connection, connection.execute
+            reader.files = files.StoredFiles(reader.query)
+            yield reader
+
+    def digest(self) -> StateDigest:
+        """Hash all logical rows. Equal on replicas that applied the same log."""
+        with self._worker_connection("digest", poisons=False) as connection:
+            apsw.sqlite_extra.load(connection, "shathree")
+            connection.execute("BEGIN")
+            try:
+                applied = sql.read_applied(connection)
+                hashed = hashlib.blake2b(digest_size=32)
+                applied_state = (applied.index, applied.clock_ms, applied.machine)
+                hashed.update(msgspec.msgpack.encode(applied_state))
+                for statement in sql.DIGESTED:
+                    # In SQLite: a loop in Python would wait for the interpreter lock at each row.
+                    hashed.update(connection.execute(sql.hashing(connection, statement)).get)
+            finally:
+                if connection.in_transaction:
+                    connection.execute("ROLLBACK")
+        return StateDigest(applied.index, hashed.digest())
+
+    def close(self) -> None:
+        """Checkpoint and close. May be repeated. Raises `StorageError`."""
+        is_trusted = self._poison is None and self.corruption is None
+        self._poison = self._poison or StorageFailed(self.path, "use", "the store is closed")
+        try:
+            if is_trusted and self._mark.checkpoint(self._database):
+                self._database.close()
+            else:
+                abandon(self._database)
+        except (apsw.Error, OSError, StorageError) as error:
+            abandon(self._database)
+            raise storage_error(self.path, "close", error) from error
+
+    # --- helpers, in calling order ------------------------------------------------------------
+
+    def _initialize(self) -> Applied:
+        if self._execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
+            with self._transaction(self._database):
+                self._execute(sql.SCHEMA)
+                self._database.executemany(
+                    sql.PUT_META, [("format", sql.FORMAT_VERSION), ("shard", self.shard)]
+                )
+                self._put_applied(NOTHING_APPLIED)
+        meta = sql.read_meta(self._database)
+        if meta["format"] != sql.FORMAT_VERSION:
+            raise StorageFailed(
+                self.path, "open", f"state format {meta['format']} is not {sql.FORMAT_VERSION}"
+            )
+        if meta["shard"] != self.shard:
+            raise StorageFailed(
+                self.path, "open", f"it holds shard {meta['shard']}, not {self.shard}"
+            )
+        if not self._database.pragma("auto_vacuum"):
+            # Only after the tables exist: while it creates them in this mode, SQLite reads pages
+            # that it has not written yet, and these have no checksum.
+            self._execute("PRAGMA auto_vacuum=INCREMENTAL; VACUUM")
+            with self._transaction(self._database):
+                pass  # The mark needs the last commit to be counted.
+        return sql.read_applied(self._database)
+
+    def _measure(self, connection: apsw.Connection) -> None:
+        self.file_bytes = self._options.disk.size(self.path)
+        self.spare_bytes = connection.pragma("freelist_count") * PAGE_BYTES
+        used_bytes = connection.pragma("page_count") * PAGE_BYTES - self.spare_bytes
+        self.shard_totals = self.shard_totals._replace(database_bytes=used_bytes)
+
+    def _one(self, statement: str, values: Sequence[Any]) -> Any:
+        rows = self.query(statement, values)
+        return rows[0] if rows else None
+
+    def _unpacked(self, statement: str, values: Sequence[Any]) -> list[BodyInfoRow]:
+        try:
+            return [(seq, *unpack(packed)) for seq, packed in self.query(statement, values)]
+        except zstandard.ZstdError as error:
+            damage = StorageCorrupt(self.path, "read", f"a message is damaged: {error}")
+            raise self._fail("read", damage) from error
+
+    def _write(self, flush: StateChanges, prepared: PreparedRows) -> None:
+        many, changes = self._database.executemany, flush.changes
+        for statement, rows in _writes(flush, prepared):
+            if rows:
+                many(statement, rows)
+        if changes.audit or changes.restored_events:
+            own = [event for event, _ in changes.audit]
+            add_events(self._database, own, changes.restored_events)
+        self._put_applied(flush.applied)
+
+    def _put_applied(self, applied: Applied) -> None:
+        rows = (
+            ("applied_index", applied.index),
+            ("applied_term", applied.term),
+            ("conf_state", applied.conf_state),
+            ("clock_ms", applied.clock_ms),
+            ("machine", applied.machine),
+        )
+        self._database.executemany(sql.PUT_META, rows)
+
+    @contextmanager
+    def _transaction(self, connection: apsw.Connection) -> Iterator[None]:
+        connection.execute("BEGIN IMMEDIATE")
+        try:
+            yield
+            self._mark.count(connection)
+            connection.execute("COMMIT")
+        except BaseException:
+            if connection.in_transaction:  # SQLite may have rolled back by itself
+                connection.execute("ROLLBACK")
+            raise
+
+    @contextmanager
+    def _worker_connection(self, operation: str, poisons: bool = True) -> Iterator[apsw.Connection]:
+        """The connection for a worker's job. The worker must not use the owner's: apsw refuses
+        concurrent use, to either thread."""
+        self._check_usable()
+        connection: apsw.Connection | None = None
+        try:
+            self._mark.check_file()
+            if self._options.exclusive:
+                yield self._database
+            else:
+                connection = open_second_connection(self.path, self._options.disk)
+                yield connection
+        except (apsw.Error, OSError, StorageCorrupt) as error:
+            failure = storage_error(self.path, operation, error, connection)
+            if poisons or isinstance(failure, StorageCorrupt):
+                self._fail(operation, failure)
+            raise failure from error
+        finally:
+            if connection is not None:
+                abandon(connection)
+
+    def _check_usable(self) -> None:
+        if self._poison is not None:
+            raise StorageFailed(
+                self.path, "use", f"an earlier operation failed: {self._poison}"
+            ) from self._poison
+
+    def _fail(self, operation: str, error: BaseException) -> StorageError:
+        failure = storage_error(self.path, operation, error, self._database)
+        if isinstance(failure, StorageCorrupt):
+            if self.corruption is None:
+                self.corruption = failure
+                self._options.on_corruption(failure)
+        elif not isinstance(failure, DiskFull):
+            self._poison = self._poison or failure
+        return failure
+
+
+def name_hash(name: str) -> bytes:
+    """What is stored of an idempotency key or a message id. They are looked up, but never
+    listed."""
+    return hashlib.blake2b(name.encode(), digest_size=NAME_BYTES).digest()
+
+
+def _writes(flush: StateChanges, prepared: PreparedRows) -> Iterator[tuple[str, Sequence[Any]]]:
+    """The statements of a flush in their order, each with its rows."""
+    changes = flush.changes
+    for statement in (sql.DELETE_CONTEXT, sql.DELETE_PREAMBLE, sql.ADD_PENDING_DELETION):
+        yield statement, [(ordinal,) for ordinal in changes.purged]
+    yield sql.PUT_CONTEXT, flush.contexts
+    for ordinal, ranges in changes.trimmed.items():
+        yield sql.TRIM, [(rowid(ordinal, first), rowid(ordinal, last)) for first, last in ranges]
+    yield (
+        sql.PUT_MESSAGE,
+        [(at, prepared.packed(body, info)) for at, body, info in changes.messages],
+    )
+    ids = [
+        (ordinal, name_hash(name), row.seq, row.version, row.estimate, row.digest)
+        for ordinal, name, row in changes.message_ids
+    ]
+    yield sql.PUT_MESSAGE_ID, ids
+    yield sql.PUT_KEY, [(ordinal, name_hash(key), *rest) for ordinal, key, *rest in flush.keys]
+    yield sql.DELETE_KEYS_BELOW, [(ordinal, *kept) for ordinal, kept in changes.keys_below.items()]
+    yield sql.DELETE_EXPIRED_KEYS, changes.expired_keys
+    yield sql.ERASE_ID, changes.erased_ids
+    yield sql.ERASE_KEY, changes.erased_keys
+    yield sql.PUT_REWRITE, changes.rewrites
+    for ordinal, patched in changes.patched.items():
+        yield sql.PUT_PATCHED, [(ordinal, *row) for row in patched.values()]
+    yield sql.PUT_POLICY, flush.policies
+    yield sql.PUT_PREAMBLE, flush.preambles
+    for ordinal, batch, _ in changes.loaded:  # These rows are packed and hashed already.
+        yield sql.PUT_MESSAGE, [*enumerate(batch.messages, rowid(ordinal, batch.first_seq))]
+        yield sql.PUT_MESSAGE_ID, [(ordinal, *row) for row in batch.ids]
+        yield sql.PUT_KEY, [(ordinal, *row) for row in batch.keys]
+        yield sql.PUT_REWRITE, [(ordinal, *row) for row in batch.rewrites]
+        yield sql.PUT_PATCHED, [(ordinal, *row) for row in batch.patched]
+
+
+def _rowids(ordinal: int, first: int, last: int) -> tuple[int, int]:
+    return rowid(ordinal, max(0, first)), rowid(ordinal, min(max(0, last), SEQ_MASK))
