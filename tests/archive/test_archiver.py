@@ -15,8 +15,8 @@ from context_node.archive.errors import ArchiveError
 from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.base.backoff import Backoff
 from context_node.base.config.settings import ArchiverOptions
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.state.shard.shard_state import Event
 from context_node.storage.databases.audit import NumberedEvent
 from support.machine.waiting import until

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from context_node.archive.batches import Backlog
-from context_node.cluster.status.overview import combined_archive
+from context_node.cluster.nodes.status.overview import combined_archive
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.services import CONNECTING, HEALTHY, ServiceView, combined_services
 from support.api.cluster_calls import call

@@ -15,7 +15,7 @@ from context_node.backup.creation import Creation
 from context_node.backup.errors import BackupFailed
 from context_node.backup.layers import read_policies
 from context_node.backup.pages import ArchivedQuery, Query, RowsQuery
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PutContext, PutPolicy
 from context_node.state.shard.cluster_state import ClusterState

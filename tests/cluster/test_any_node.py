@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from context_node.cluster.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.pending import WAIT_TICKS_MAX, Reader
 from context_node.state.api.requests import PolicyChoice, PutContext, PutPolicy
 from support.api.service_calls import append, everything, list_ids
 from support.disks.stored_text import files_with

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
-from context_node.transport.frames import PeerUnavailable, TransportLimits
-from context_node.transport.handshake import ROOT, PeerIdentity
-from context_node.transport.mesh import Transport
+from context_node.cluster.transport.frames import PeerUnavailable, TransportLimits
+from context_node.cluster.transport.handshake import ROOT, PeerIdentity
+from context_node.cluster.transport.mesh import Transport
 from support.machine.loops import Run
 from support.machine.waiting import until
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append
 from context_node.state.shard import commands
@@ -81,7 +81,7 @@ def test_w5_a_comparison_finds_the_node_with_one_wrong_byte(tmp_path: Path) -> N
 def test_a_comparison_with_a_dead_node_compares_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("context_node.cluster.admin.COMPARE_TIMEOUT_S", 3.0)
+    monkeypatch.setattr("context_node.cluster.nodes.admin.COMPARE_TIMEOUT_S", 3.0)
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)

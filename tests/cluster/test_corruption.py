@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import ScrubOptions
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.conditions import NodeCondition
 from context_node.raft import ConfState
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import Unavailable
 from support.api.service_calls import append, history, message_texts
 from support.disks.damage import change_text

@@ -13,13 +13,13 @@ import pytest
 
 from context_node.admission.fair_queue import Lane
 from context_node.base.config.settings import AdmissionLimits, HttpLimits
-from context_node.cluster import rpc
-from context_node.cluster.connections import MemberConnections
+from context_node.cluster.nodes import rpc
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.control.placement.shard_ids import shard_for
 from context_node.http.app import build_app
 from context_node.http.responses import error_response
 from context_node.http.server import HttpServer, serve
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.state.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
 from context_node.state.api.requests import PutPolicy
 from support.api.service_calls import append, history, message_texts

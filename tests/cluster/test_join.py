@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import ClusterOptions
-from context_node.cluster.membership import StoreRemoved
+from context_node.cluster.nodes.membership import StoreRemoved
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from context_node._native import sync_file
-from context_node.cluster import moves
+from context_node.cluster.nodes import moves
+from context_node.cluster.replication.leadership_log import Loss
+from context_node.cluster.replication.pending import Proposal
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.raft import MessageKind, peek_message
-from context_node.replication.leadership_log import Loss
-from context_node.replication.pending import Proposal
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.state.api.errors import OutcomeUnknown, Unavailable
 from context_node.state.api.requests import Append
 from support.api.service_calls import history, message, message_texts

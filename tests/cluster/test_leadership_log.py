@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from context_node.cluster import moves
-from context_node.cluster.heartbeat import Pauses
+from context_node.cluster.nodes import moves
+from context_node.cluster.nodes.heartbeat import Pauses
+from context_node.cluster.replication.leadership_log import Leaderships, Loss
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.raft import Role
-from context_node.replication.leadership_log import Leaderships, Loss
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append
 from support.api.service_calls import message

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from context_node.replication.shards import replica_id_on
+from context_node.cluster.replication.shards import replica_id_on
 from context_node.storage.errors import StorageFailed
 from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until

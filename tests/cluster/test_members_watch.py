@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from context_node.cluster import rpc
-from context_node.cluster.status import members_watch
+from context_node.cluster.nodes import rpc
+from context_node.cluster.nodes.status import members_watch
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.conditions import NodeCondition
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import Unavailable
 from context_node.state.shard.cluster_state import RegisterNode
 from context_node.storage.errors import StorageFailed

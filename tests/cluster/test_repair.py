@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from context_node.cluster.status import members_watch
+from context_node.cluster.nodes.status import members_watch
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.admin import balancer
 from context_node.control.health.conditions import NodeCondition
-from context_node.replication.shards import SYSTEM_SHARD
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import run
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_node._native import sync_file
-from context_node.cluster.moves import FITNESS_LOOK_S
+from context_node.cluster.nodes.moves import FITNESS_LOOK_S
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.storage.disk import SLOW_DISK_HELD_S, DiskWatch
 from support.api.service_calls import append

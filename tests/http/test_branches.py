@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.replication.replica import Replica
-from context_node.replication.shards import NotShardLeader
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import NotShardLeader
 from context_node.state.api.errors import Overloaded
 from context_node.state.apply import switches
 from support.api.http_api import Api, Response

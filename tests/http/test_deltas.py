@@ -15,9 +15,9 @@ import pytest
 
 from context_node import tokens
 from context_node.base.config.settings import HttpLimits
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.cuts import all_cuts
-from context_node.replication.command_needs import id_rows
-from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.appends import deltas

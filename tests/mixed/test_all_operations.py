@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
-from context_node.replication import replica
+from context_node.cluster.replication import replica
 from contextstore import AsyncStore
 from support.api.http_api import Api, Response
 from support.archive.archived_nodes import archived_node

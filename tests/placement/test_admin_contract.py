@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from context_node.cluster import rpc
+from context_node.cluster.nodes import rpc
 from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,

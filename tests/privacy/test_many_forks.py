@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from context_node.base.security.api_keys import KeyRing, create_key
 from context_node.base.security.key_format import Scope
 from context_node.cli.commands import main
-from context_node.replication import command_needs
-from context_node.replication.maintenance.context_cache import context_bytes
+from context_node.cluster.replication import command_needs
+from context_node.cluster.replication.maintenance.context_cache import context_bytes
 from context_node.service.privacy import message_erasures
 from context_node.state.api.errors import Overloaded, Unavailable
 from context_node.state.apply import erasures

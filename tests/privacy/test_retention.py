@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.replication.audit_log import erasure_counts
+from context_node.cluster.replication.audit_log import erasure_counts
 from context_node.service.privacy import expiry
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.api.results import ErrorResult

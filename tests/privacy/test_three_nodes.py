@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.privacy import expiry
 from context_node.service.privacy.selections import FIRST_PAGE, Selector
 from context_node.state.api.errors import ApiError

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.replication.maintenance.schedules import (
+from context_node.cluster.replication.maintenance.schedules import (
     WAL_BYTES_MIN,
     CheckpointSchedule,
     wal_limit,

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.replication.maintenance.schedules import FlushSchedule
+from context_node.cluster.replication.maintenance.schedules import FlushSchedule
 
 AGE_S, ROUND_S = 5.0, 0.1
 

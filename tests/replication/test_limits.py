@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.replication.maintenance import context_cache
+from context_node.cluster.replication.maintenance import context_cache
 from context_node.state.api.errors import ApiError, Overloaded
 from context_node.state.api.requests import Append, PutContext, ReadWindow
 from context_node.storage.disk import REAL_DISK

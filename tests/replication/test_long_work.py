@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from context_node.replication import replica
-from context_node.replication.maintenance.context_cache import context_bytes
+from context_node.cluster.replication import replica
+from context_node.cluster.replication.maintenance.context_cache import context_bytes
 from context_node.state.apply import rewrites
 from context_node.state.shard.commands import Compare
 from context_node.state.shard.context import LONG_BYTES, LONG_ITEMS

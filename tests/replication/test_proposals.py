@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from context_node.replication.pending import OUTLIVE_ELECTIONS, Proposal, Proposals
+from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS, Proposal, Proposals
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import Rules, Tombstone

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.replication import engine
+from context_node.cluster.replication import engine
 from context_node.server.options import NodeOptions
 from support.api.service_calls import append
 from support.nodes.in_process import NodeLife, run

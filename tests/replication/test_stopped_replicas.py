@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD, host_node
 from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import MessageKind
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD, host_node
 from context_node.server.metrics import node_metrics
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import PutPolicy

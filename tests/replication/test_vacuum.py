@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.replication.maintenance import vacuum
+from context_node.cluster.replication.maintenance import vacuum
 from context_node.state.api.requests import Append, PutContext
 from context_node.storage.log.log_store import LogStore
 from support.api.service_calls import append, history, list_ids, message

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.service import Service
 from context_node.state.api.errors import (
     ContextNotFound,

@@ -4,7 +4,7 @@ import pytest
 
 from context_node import tokens
 from context_node.base.config.settings import TOKENIZERS, ClusterOptions, HttpLimits, Settings
-from context_node.cluster.endpoint import leader_wait_s
+from context_node.cluster.nodes.endpoint import leader_wait_s
 from context_node.server.options import NodeOptions, node_options
 
 

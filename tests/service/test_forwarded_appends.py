@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from context_node.cluster.replication.pending import outcome_unknown
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.pending import outcome_unknown
 from context_node.state.api.errors import ContextNotFound, OutcomeUnknown
 from context_node.state.api.requests import Append, NewMessage, PutContext
 from context_node.state.api.results import CommandResult

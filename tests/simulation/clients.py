@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
+from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.pending import OUTLIVE_ELECTIONS
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown
 from context_node.state.api.requests import Append as AppendRequest

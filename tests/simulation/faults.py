@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from context_node.replication.maintenance.loop import Maintenance
-from context_node.replication.maintenance.scrub import Scrub
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.maintenance.loop import Maintenance
+from context_node.cluster.replication.maintenance.scrub import Scrub
+from context_node.cluster.replication.replica import Replica
 from context_node.state.api.errors import ApiError
 from context_node.state.shard.commands import NEWEST
 from context_node.storage.databases.state_store import StateStore

@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any
 
 from context_node.base.security.cluster_secrets import ClusterSecrets
-from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable
-from context_node.transport.handshake import PeerIdentity
-from context_node.transport.mesh import Absence, RequestHandler, Transport
+from context_node.cluster.transport.frames import PeerLost, PeerRefused, PeerUnavailable
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.cluster.transport.mesh import Absence, RequestHandler, Transport
 from simulation.loop import OWNER, Process, SimulatedLoop
 
 RECONNECT_S = 0.05

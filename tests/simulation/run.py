@@ -15,10 +15,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from context_node.cluster.moves import BLANK_KEPT_S
+from context_node.cluster.nodes.moves import BLANK_KEPT_S
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD, host_node
 from context_node.raft import Role
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD, host_node
 from simulation.administrator import FACTOR, Administrator
 from simulation.archive_end import validate_archive
 from simulation.clients import RESPONSE_S, Clients

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.state.api.requests import Append
 from simulation.faults import Faults
 from simulation.loop import SimulatedLoop, run_simulated

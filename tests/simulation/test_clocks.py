@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from context_node.cluster.clock import ClusterClock
+from context_node.cluster.nodes.clock import ClusterClock
 from context_node.state.api.requests import PutContext
 from context_node.state.shard import retention
 from simulation.faults import Faults

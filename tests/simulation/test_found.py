@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from context_node.cluster.rpc import ReportedShard
+from context_node.cluster.nodes.rpc import ReportedShard
+from context_node.cluster.replication.engine import Engine
 from context_node.raft import MessageKind, peek_message
-from context_node.replication.engine import Engine
 from context_node.storage.errors import DiskFull
 from simulation.faults import Faults
 from simulation.network import SimulatedTransport

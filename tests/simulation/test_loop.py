@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from context_node.base.security.cluster_secrets import ClusterSecrets
-from context_node.transport.frames import PeerLost, PeerUnavailable
-from context_node.transport.handshake import PeerIdentity
+from context_node.cluster.transport.frames import PeerLost, PeerUnavailable
+from context_node.cluster.transport.handshake import PeerIdentity
 from simulation.loop import Process, SimulatedLoop, run_simulated
 from simulation.network import Network, SimulatedTransport
 

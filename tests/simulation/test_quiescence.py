@@ -6,9 +6,9 @@ from collections import Counter
 import msgspec
 import pytest
 
-from context_node.cluster.rpc import RAFT, REPORT
+from context_node.cluster.nodes.rpc import RAFT, REPORT
+from context_node.cluster.replication.engine import Engine
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.engine import Engine
 from simulation.faults import Faults
 from simulation.network import SimulatedTransport
 from simulation.stories import find_leader, run_story, write

@@ -11,9 +11,9 @@ from zlib import crc32
 
 import apsw
 
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import host_node
 from context_node.raft import ConfState, EntryKind, MessageKind, peek_message, unpack_log_record
-from context_node.replication.replica import Replica
-from context_node.replication.shards import host_node
 from context_node.state.shard.commands import NEWEST, NoteArchived
 from context_node.state.shard.shard_state import ShardState
 from context_node.storage.log.log_store import LogStore

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from typing import Any
 
 from context_node import _native
-from context_node.cluster.moves import LeaderTransfers
+from context_node.cluster.nodes.moves import LeaderTransfers
+from context_node.cluster.replication import replica_store
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.pending import Proposal, Proposals
+from context_node.cluster.replication.replica import Replica
 from context_node.raft import Role
-from context_node.replication import replica_store
-from context_node.replication.engine import Engine
-from context_node.replication.pending import Proposal, Proposals
-from context_node.replication.replica import Replica
 from context_node.state.apply import machine
 from context_node.state.shard.commands import NoteArchived
 from context_node.state.shard.shard_state import ShardState

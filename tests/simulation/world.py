@@ -24,8 +24,8 @@ from context_node.base.config.settings import (
     MaintenanceLimits,
     ScrubOptions,
 )
-from context_node.cluster.rpc import RAFT
-from context_node.replication.replica import Replica
+from context_node.cluster.nodes.rpc import RAFT
+from context_node.cluster.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.state.shard.commands import NEWEST, NewerRevision

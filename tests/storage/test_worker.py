@@ -7,7 +7,7 @@ import apsw
 import pytest
 
 from context_node import _native
-from context_node.replication.engine import Engine
+from context_node.cluster.replication.engine import Engine
 from context_node.storage.disk import REAL_DISK, DiskAccess, Outcome, Worker
 from context_node.storage.errors import StoreInUse
 from context_node.storage.log.log_store import LogStore

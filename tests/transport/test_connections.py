@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from context_node.base.security.cluster_secrets import ClusterSecrets
-from context_node.transport.frames import PeerLost, PeerUnavailable, TransportLimits
-from context_node.transport.handshake import PeerIdentity
-from context_node.transport.mesh import Transport
+from context_node.cluster.transport.frames import PeerLost, PeerUnavailable, TransportLimits
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.cluster.transport.mesh import Transport
 from support.cluster.peers import CLUSTER, FAST, HOST, SECRET, Peer, Proxy, pair, pair_through_proxy
 from support.machine.loops import Run
 from support.machine.ports import free_port

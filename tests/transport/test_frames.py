@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from context_node.transport.frames import (
+from context_node.cluster.transport.frames import (
     PART_BYTES,
     BadFrame,
     FrameMac,

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from context_node.transport.frames import PeerUnavailable, TransportLimits
-from context_node.transport.handshake import PeerIdentity
+from context_node.cluster.transport.frames import PeerUnavailable, TransportLimits
+from context_node.cluster.transport.handshake import PeerIdentity
 from support.cluster.peers import CLUSTER, HOST, Peer, Proxy, flip
 from support.machine.loops import Run
 from support.machine.waiting import until

@@ -6,8 +6,13 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from context_node.transport.frames import PeerLost, PeerRefused, PeerUnavailable, TransportLimits
-from context_node.transport.handshake import PeerIdentity
+from context_node.cluster.transport.frames import (
+    PeerLost,
+    PeerRefused,
+    PeerUnavailable,
+    TransportLimits,
+)
+from context_node.cluster.transport.handshake import PeerIdentity
 from support.cluster.peers import CLUSTER, HOST, Peer, pair, pair_through_proxy
 from support.machine.loops import Run
 from support.machine.waiting import until

@@ -14,9 +14,9 @@ import pytest
 
 from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.base.security.tls import Credentials, TlsError, TlsFiles
-from context_node.transport.frames import PeerUnavailable, TransportLimits
-from context_node.transport.handshake import PeerIdentity
-from context_node.transport.mesh import Transport
+from context_node.cluster.transport.frames import PeerUnavailable, TransportLimits
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.cluster.transport.mesh import Transport
 from context_operator.credentials.certificates import issue, join, make_authority
 from context_operator.resources.tls import Pair
 from support.machine.loops import Run

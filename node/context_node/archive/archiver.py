@@ -20,10 +20,10 @@ from context_node.base.backoff import Backoff
 from context_node.base.config.settings import ArchiverOptions
 from context_node.base.security.files import WatchedSecret
 from context_node.base.telemetry.logs import log_unexpected
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.services import ServiceHealth
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.state.shard.shard_state import Event
 from context_node.storage.errors import StorageError
 

@@ -54,7 +54,7 @@ from context_node.backup.pages import (
     ShardReader,
     Want,
 )
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.shard.file_state import HeldFile, split_chunks
 from context_node.storage.databases.rows import ContextRow, PolicyRow
 

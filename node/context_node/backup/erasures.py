@@ -23,7 +23,7 @@ import msgspec
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupDamaged
 from context_node.backup.pages import BackupInput, Origin, ShardReader
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, subject_hash
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.erasures import erased_seqs

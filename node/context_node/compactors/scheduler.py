@@ -23,10 +23,10 @@ from typing import TypeVar, cast
 import msgspec
 
 from context_node.admission.scheduler import in_thread_if, next_slice
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.messages.parts import RESULT
-from context_node.replication.replica import Replica
-from context_node.replication.replica_store import ReplicaStore
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.state.api.errors import ApiError, accepted
 from context_node.state.api.results import Begun
 from context_node.state.compaction.compactors import Compactor, next_run_ms

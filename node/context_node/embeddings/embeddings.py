@@ -9,11 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from context_node.base.config.settings import EmbeddingOptions
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.compactors.calls import RunError
 from context_node.embeddings.indexer import Histories, Indexer, is_of
 from context_node.embeddings.model import Floats, Model, closeness, cosines, model_input
 from context_node.embeddings.store import VectorStore
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.state.api.searches import Coverage
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import ContextMeta

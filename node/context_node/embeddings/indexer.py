@@ -22,14 +22,14 @@ import apsw
 from context_node.base.backoff import Backoff
 from context_node.base.config.settings import EmbeddingOptions
 from context_node.base.security.files import WatchedSecret
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.compactors.calls import RunError
 from context_node.control.health.services import ServiceHealth
 from context_node.control.placement.shard_ids import shard_for
 from context_node.embeddings.model import Model, is_same_model, model_input
 from context_node.embeddings.store import EmbeddingCounters, Progress, Row, VectorStore
 from context_node.messages.texts import message_text
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.state.api.errors import ApiError
 from context_node.state.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.state.shard.shard_state import Event

@@ -16,8 +16,8 @@ from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.api_keys import KeyRing
-from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.status.reporter import LocalStatus
+from context_node.cluster.nodes.admin import ClusterAdmin
+from context_node.cluster.nodes.status.reporter import LocalStatus
 from context_node.http import openapi
 from context_node.http.auth import Access, Hosts
 from context_node.http.calls import audited, endpoint

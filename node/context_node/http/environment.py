@@ -14,8 +14,8 @@ from context_node.admission.storage_limits import StorageLimits
 from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Identity
-from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.status.reporter import LocalStatus
+from context_node.cluster.nodes.admin import ClusterAdmin
+from context_node.cluster.nodes.status.reporter import LocalStatus
 from context_node.http.auth import ANYONE, Access
 from context_node.http.routing import Route
 from context_node.http.tickets import Ticket, Tickets

@@ -3,24 +3,24 @@
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.clock import ClusterClock
-from context_node.cluster.connections import MemberConnections
-from context_node.cluster.consistency_check import ConsistencyChecks
-from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.heartbeat import Heartbeat, RaftMessages
-from context_node.cluster.members import Members
-from context_node.cluster.membership import ClusterBootstrap, Membership
-from context_node.cluster.moves import ConfChanges, LeaderTransfers
-from context_node.cluster.reports import Reports
-from context_node.cluster.snapshot_transfer import SnapshotTransfers
-from context_node.cluster.status.members_watch import MembersWatch
-from context_node.cluster.status.reporter import LocalStatus, StatusReporter
+from context_node.cluster.nodes.admin import ClusterAdmin
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.consistency_check import ConsistencyChecks
+from context_node.cluster.nodes.endpoint import Endpoint
+from context_node.cluster.nodes.heartbeat import Heartbeat, RaftMessages
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.membership import ClusterBootstrap, Membership
+from context_node.cluster.nodes.moves import ConfChanges, LeaderTransfers
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.snapshot_transfer import SnapshotTransfers
+from context_node.cluster.nodes.status.members_watch import MembersWatch
+from context_node.cluster.nodes.status.reporter import LocalStatus, StatusReporter
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.transport.mesh import Transport
 from context_node.control.health.conditions import NodeCondition
-from context_node.replication.replica_store import ReplicaStore
 from context_node.server.options import NodeOptions
 from context_node.storage.disk import Worker
-from context_node.transport.mesh import Transport
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """Runs a task under a name."""

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from context_node.base.security.tls import Credentials, Validity
-from context_node.cluster.clock import ClusterClock
-from context_node.cluster.rpc import NodeHealth
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.nodes.rpc import NodeHealth
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.replication.shards import host_node
 from context_node.control.health.conditions import NodeCondition
-from context_node.replication.replica import Replica
-from context_node.replication.replica_store import ReplicaStore
-from context_node.replication.shards import host_node
 from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.storage.disk import BALLAST_BELOW_BYTES, BALLAST_BYTES, DiskAccess
 

@@ -16,14 +16,14 @@ from prometheus_client.registry import Collector
 
 from context_node.admission.rates import KeyCounts, KeyRates
 from context_node.base.security.api_keys import KeyRing
+from context_node.cluster.replication.audit_log import erasure_counts
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.compactors.runner import Compactors
 from context_node.compactors.scheduler import DueContexts
 from context_node.control.health.services import OutsideService, ServiceHealth
 from context_node.embeddings.store import EmbeddingCounters
 from context_node.http.middlewares import counter, gauge
-from context_node.replication.audit_log import erasure_counts
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
 from context_node.tokens.counting import CACHE

@@ -15,21 +15,22 @@ from typing import TYPE_CHECKING, Any
 from context_node.admission.scheduler import Admission
 from context_node.admission.streams import StreamBudget
 from context_node.base.security.signing_key import signing_key
-from context_node.cluster.clock import ClusterClock
-from context_node.cluster.consistency_check import note_comparison
-from context_node.cluster.membership import StoreRemoved
-from context_node.cluster.reports import share_rates
-from context_node.cluster.status.reporter import LocalStatus
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.nodes.consistency_check import note_comparison
+from context_node.cluster.nodes.membership import StoreRemoved
+from context_node.cluster.nodes.reports import share_rates
+from context_node.cluster.nodes.status.reporter import LocalStatus
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.maintenance.loop import Maintenance
+from context_node.cluster.replication.maintenance.scrub import Scrub
+from context_node.cluster.replication.replica import Replica, ReplicaOptions
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.transport.mesh import Transport
 from context_node.compactors.scheduler import Scheduler
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.conditions import NodeCondition
 from context_node.control.health.services import OutsideService, ServiceHealth
 from context_node.embeddings.store import remove_vectors
-from context_node.replication.engine import Engine
-from context_node.replication.maintenance.loop import Maintenance
-from context_node.replication.maintenance.scrub import Scrub
-from context_node.replication.replica import Replica, ReplicaOptions
-from context_node.replication.replica_store import ReplicaStore
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
@@ -55,7 +56,6 @@ from context_node.storage.disk import Worker
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
-from context_node.transport.mesh import Transport
 
 if TYPE_CHECKING:
     from context_node.embeddings.embeddings import Embeddings

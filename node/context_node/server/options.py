@@ -21,7 +21,7 @@ from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError
 from context_node.base.config.settings import MIB, ClusterOptions, Settings
 from context_node.base.security.tls import Credentials
-from context_node.cluster.members import address
+from context_node.cluster.nodes.members import address
 from context_node.server.exits import CannotStart
 from context_node.service.files.bucket import open_bucket
 from context_node.service.preparation import defaults_for

@@ -40,7 +40,7 @@ from context_node.base.security.files import Reloadable
 from context_node.base.security.tls import Credentials, TlsError, TlsFiles
 from context_node.base.telemetry.logs import configure_logging
 from context_node.base.telemetry.tracing import TracingError, create_tracer
-from context_node.cluster.members import address
+from context_node.cluster.nodes.members import address
 from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.compactors.runner import Compactors
 from context_node.control.admin import balancer

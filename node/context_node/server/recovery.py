@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from context_node.cluster.members import recorded_nodes
-from context_node.cluster.membership import StoreCopied, StoreRemoved
+from context_node.cluster.nodes.members import recorded_nodes
+from context_node.cluster.nodes.membership import StoreCopied, StoreRemoved
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.control.health.conditions import NodeCondition
-from context_node.replication.engine import Engine
-from context_node.replication.replica_store import ReplicaStore
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions

@@ -14,8 +14,8 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import next_slice
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.parts import encode_json
-from context_node.replication.replica import Replica
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
 from context_node.state.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid

@@ -9,11 +9,11 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, next_slice, reserve_memory, take_turn
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.maintenance.context_cache import ITEM_BYTES
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.formats.acceptance import model_named
-from context_node.replication.command_needs import id_rows
-from context_node.replication.maintenance.context_cache import ITEM_BYTES
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
 from context_node.state.api.errors import MessageNotFound, Unavailable
 from context_node.state.api.requests import MessageName
 from context_node.state.api.views import (

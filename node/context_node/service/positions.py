@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from heapq import merge, nsmallest
 from itertools import groupby, repeat
 
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import pause
 from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position

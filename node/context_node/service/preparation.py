@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from context_node import formats, tokens
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
+from context_node.cluster.replication.replica import Replica
 from context_node.formats.acceptance import model_named
 from context_node.formats.preamble import (
     deferred_definitions,
@@ -44,7 +45,6 @@ from context_node.messages.parts import (
     with_compressed,
     without_thoughts,
 )
-from context_node.replication.replica import Replica
 from context_node.state.api.errors import ContextNotFound, InvalidRequest, accepted
 from context_node.state.api.requests import NewMessage
 from context_node.state.api.usage import UNKNOWN_MODEL

@@ -25,14 +25,14 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast, get_type_hints
 
 from context_node.admission.scheduler import Admission, Caller, next_caller
-from context_node.cluster.endpoint import Endpoint
-from context_node.cluster.members import Members
-from context_node.cluster.reports import Reports
-from context_node.cluster.rpc import RemoteCall
+from context_node.cluster.nodes.endpoint import Endpoint
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import RemoteCall
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
-from context_node.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.state.api.errors import Stale, Unavailable
 from context_node.state.shard.commands import Rules
 

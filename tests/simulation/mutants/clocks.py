@@ -8,7 +8,7 @@ MUTANTS = (
         "S7",
         (
             (
-                "context_node.cluster.clock",
+                "context_node.cluster.nodes.clock",
                 "return own_ms - _skew_ms(own_ms, others, self.logged_ms)",
                 "return own_ms",
             ),

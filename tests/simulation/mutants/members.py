@@ -2,10 +2,10 @@
 
 from support.contexts.planted import Mutant
 
-REPLICA = "context_node.replication.replica"
-ENGINE = "context_node.replication.engine"
-REPLICA_STORE = "context_node.replication.replica_store"
-MEMBERSHIP = "context_node.cluster.membership"
+REPLICA = "context_node.cluster.replication.replica"
+ENGINE = "context_node.cluster.replication.engine"
+REPLICA_STORE = "context_node.cluster.replication.replica_store"
+MEMBERSHIP = "context_node.cluster.nodes.membership"
 
 MUTANTS = (
     Mutant(

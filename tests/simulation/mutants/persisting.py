@@ -2,15 +2,15 @@
 
 from support.contexts.planted import Mutant
 
-ENGINE = "context_node.replication.engine"
-REPLICA_STORE = "context_node.replication.replica_store"
-MAINTENANCE = "context_node.replication.maintenance.loop"
-TRUNCATION = "context_node.replication.maintenance.schedules"
+ENGINE = "context_node.cluster.replication.engine"
+REPLICA_STORE = "context_node.cluster.replication.replica_store"
+MAINTENANCE = "context_node.cluster.replication.maintenance.loop"
+TRUNCATION = "context_node.cluster.replication.maintenance.schedules"
 LOG = "context_node.storage.log.log_store"
-LOG_WRITER = "context_node.replication.engine"
-PENDING = "context_node.replication.pending"
+LOG_WRITER = "context_node.cluster.replication.engine"
+PENDING = "context_node.cluster.replication.pending"
 LOG_FILE = "context_node.storage.log.log_file"
-REPLICA = "context_node.replication.replica"
+REPLICA = "context_node.cluster.replication.replica"
 
 MUTANTS = (
     Mutant(

@@ -2,14 +2,14 @@
 
 from support.contexts.planted import Mutant
 
-REPLICA = "context_node.replication.replica"
-PROPOSALS = "context_node.replication.pending"
-READ_INDEX = "context_node.replication.pending"
-ENGINE = "context_node.replication.engine"
-ENDPOINT = "context_node.cluster.endpoint"
-COMMAND_NEEDS = "context_node.replication.command_needs"
+REPLICA = "context_node.cluster.replication.replica"
+PROPOSALS = "context_node.cluster.replication.pending"
+READ_INDEX = "context_node.cluster.replication.pending"
+ENGINE = "context_node.cluster.replication.engine"
+ENDPOINT = "context_node.cluster.nodes.endpoint"
+COMMAND_NEEDS = "context_node.cluster.replication.command_needs"
 WINDOW = "context_node.state.window.window"
-CONTEXT_CACHE = "context_node.replication.maintenance.context_cache"
+CONTEXT_CACHE = "context_node.cluster.replication.maintenance.context_cache"
 
 MUTANTS = (
     Mutant(
@@ -140,7 +140,7 @@ MUTANTS = (
                 ENGINE,
                 "class Engine:\n",
                 "def _early(replica, waiting):\n"
-                "    import copy\n    from context_node.replication.command_needs import found_for\n"
+                "    import copy\n    from context_node.cluster.replication.command_needs import found_for\n"
                 "    found = found_for(waiting.command, replica.machine, replica.context, replica.store)\n"
                 "    machine = copy.deepcopy(replica.machine)\n"
                 "    result, _ = machine.apply(replica.applied_index + 1, waiting.command, found)\n"

@@ -2,10 +2,10 @@
 
 from support.contexts.planted import Mutant
 
-REPLICA_STORE = "context_node.replication.replica_store"
-CONF_CHANGE = "context_node.cluster.moves"
+REPLICA_STORE = "context_node.cluster.replication.replica_store"
+CONF_CHANGE = "context_node.cluster.nodes.moves"
 SNAPSHOTS = "context_node.storage.databases.snapshots"
-REPLICA = "context_node.replication.replica"
+REPLICA = "context_node.cluster.replication.replica"
 
 MUTANTS = (
     Mutant(

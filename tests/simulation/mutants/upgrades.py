@@ -4,7 +4,7 @@ from support.contexts.next_version import NEXT_VERSION
 from support.contexts.planted import Mutant
 
 CLUSTER_STATE = "context_node.state.shard.cluster_state"
-REPLICA = "context_node.replication.replica"
+REPLICA = "context_node.cluster.replication.replica"
 
 
 def _mutant(name: str, *edits: tuple[str, str, str]) -> Mutant:

@@ -13,7 +13,7 @@ from context_node.backup.destination import Destination
 from context_node.backup.format import Manifest
 from context_node.backup.layers import read_batches
 from context_node.backup.pages import Query
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.service import Service
 from context_node.state.shard.context import read_meta
 from context_node.storage.databases.packing import unpack

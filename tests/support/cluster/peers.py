@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack
 from typing import Any, ClassVar
 
 from context_node.base.security.cluster_secrets import ClusterSecrets
-from context_node.transport.frames import TransportLimits
-from context_node.transport.handshake import PeerIdentity
-from context_node.transport.mesh import Transport
+from context_node.cluster.transport.frames import TransportLimits
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.cluster.transport.mesh import Transport
 from support.machine.waiting import until
 
 SECRET = "sixteen bytes or more"

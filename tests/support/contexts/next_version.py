@@ -53,7 +53,7 @@ NEXT_VERSION = Mutant(
             "        precedes = 0\n",
         ),
         (
-            "context_node.replication.replica",
+            "context_node.cluster.replication.replica",
             "        if self.write_error is not None:\n",
             "        from context_node.state.shard import commands\n"
             "        if type(command) is commands.AppendMessages and self.level() >= 2:\n"

@@ -24,7 +24,7 @@ from typing import Any
 import apsw
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.replication.engine import Engine
+from context_node.cluster.replication.engine import Engine
 from context_node.server.options import NodeOptions
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError, ContextNotFound, Overloaded

@@ -8,7 +8,7 @@ shard, starts the cluster twice, or removes a member that has replicas.
 
 from dataclasses import dataclass, field
 
-from context_node.cluster.status.overview import combined_archive
+from context_node.cluster.nodes.status.overview import combined_archive
 from context_node.control.admin.balancer import shards_in_need
 from context_node.control.health.cluster_view import (
     ArchiveView,

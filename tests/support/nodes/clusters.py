@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from context_node.base.config.settings import ClusterOptions
-from context_node.cluster.admin import ClusterAdmin
+from context_node.cluster.nodes.admin import ClusterAdmin
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.cluster_view import ClusterView
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.server.cluster_parts import ClusterParts
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append

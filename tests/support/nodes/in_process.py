@@ -24,11 +24,11 @@ import uvloop
 
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.base.security.api_keys import KeyRing
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.maintenance.loop import Maintenance
+from context_node.cluster.replication.replica import Replica
 from context_node.http.app import build_app
 from context_node.http.server import serve
-from context_node.replication.engine import Engine
-from context_node.replication.maintenance.loop import Maintenance
-from context_node.replication.replica import Replica
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.service import Service

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
 
+from context_node.cluster.replication.replica import Replica
 from context_node.raft import ConfState, Group
-from context_node.replication.replica import Replica
 from context_node.state.apply.machine import Machine
 from context_node.storage.data_directory import FIRST_INDEX
 from context_node.storage.databases.rows import Applied

@@ -26,15 +26,15 @@ from context_node.backup.errors import BackupRefused
 from context_node.backup.file_objects import read_chunks
 from context_node.backup.pages import FILE_PAGE_BYTES, FileQuery, encode_response
 from context_node.backup.row_checks import message_id
-from context_node.messages.file_stubs import find_stubs
-from context_node.messages.parts import TEXT, PartInfo, encode_json
-from context_node.raft import EntryKind, LoggedEntry
-from context_node.replication.command_needs import (
+from context_node.cluster.replication.command_needs import (
     found_for,
     load_context,
     needs_stored_rows,
     without_references,
 )
+from context_node.messages.file_stubs import find_stubs
+from context_node.messages.parts import TEXT, PartInfo, encode_json
+from context_node.raft import EntryKind, LoggedEntry
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.results import CommandResult, ErrorResult
 from context_node.state.shard.changes import Changes

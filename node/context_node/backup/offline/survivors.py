@@ -17,8 +17,8 @@ from pathlib import Path
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupRefused
 from context_node.backup.offline.repair import ReadArchive, Repair, Replay, find_lost
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.raft import ConfState, CorruptRecord, EntryKind, LoggedEntry, unpack_log_record
-from context_node.replication.shards import SYSTEM_SHARD
 from context_node.state.window.items import timestamp
 from context_node.storage.data_directory import STATE_NAME
 from context_node.storage.databases.rows import machine_record

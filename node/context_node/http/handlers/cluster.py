@@ -9,8 +9,8 @@ import msgspec
 
 from context_node.admission.rates import KeyCounts
 from context_node.base.security.key_format import Identity, Scope
-from context_node.cluster.admin import ClusterAdmin
-from context_node.cluster.members import ShardMap
+from context_node.cluster.nodes.admin import ClusterAdmin
+from context_node.cluster.nodes.members import ShardMap
 from context_node.control.health.cluster_view import ClusterView, SelfView, ShardComparison
 from context_node.http.calls import Call
 from context_node.http.environment import Environment

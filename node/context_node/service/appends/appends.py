@@ -19,9 +19,9 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import reserve_memory
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.parts import encode_json
-from context_node.replication.command_needs import id_rows
-from context_node.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader

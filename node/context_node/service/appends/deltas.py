@@ -23,6 +23,8 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node import formats, tokens
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
 from context_node.messages.file_stubs import STUB_CHARS, parse_stub
 from context_node.messages.parts import (
@@ -34,8 +36,6 @@ from context_node.messages.parts import (
     part_kind,
     shown_part,
 )
-from context_node.replication.command_needs import id_rows
-from context_node.replication.replica import Replica
 from context_node.service.appends.appends import Appends, Retry
 from context_node.service.lookups import require_context
 from context_node.service.preparation import (

@@ -5,8 +5,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.admission.scheduler import gather_all, next_slice
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.lookups import stored_replica
 from context_node.service.routing import On, Operations, write
 from context_node.state.api.errors import ContextNotFound, Unprocessable, accepted

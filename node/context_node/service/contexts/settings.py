@@ -19,9 +19,9 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, reserve_memory
+from context_node.cluster.replication.replica import Replica
 from context_node.formats.acceptance import model_named
 from context_node.messages.parts import encode_json
-from context_node.replication.replica import Replica
 from context_node.service.lookups import require_context, window_bytes
 from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (

@@ -35,6 +35,7 @@ from context_node.admission.scheduler import gather_all, in_thread, next_slice
 from context_node.backup.destination import Destination
 from context_node.backup.errors import BackupError
 from context_node.backup.file_objects import read_chunks
+from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import (
@@ -45,7 +46,6 @@ from context_node.messages.file_stubs import (
     may_have_files,
     split_at_stubs,
 )
-from context_node.replication.replica import Replica
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import (

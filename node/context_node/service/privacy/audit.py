@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from context_node.admission.scheduler import take_turn
-from context_node.replication.audit_log import log_event
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.audit_log import log_event
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import AuditEvent, AuditFilter, NoteCall

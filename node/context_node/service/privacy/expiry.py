@@ -14,9 +14,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from context_node.cluster.clock import ClusterClock
-from context_node.replication.replica import Replica
-from context_node.replication.shard_directory import ShardDirectory
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.service.contexts.writes import purge_all
 from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import Actor

@@ -10,9 +10,9 @@ from typing import cast
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all
-from context_node.replication.command_needs import AppliedRows
-from context_node.replication.copies import MachineCopy
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.command_needs import AppliedRows
+from context_node.cluster.replication.copies import MachineCopy
+from context_node.cluster.replication.replica import Replica
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
 from context_node.service.preparation import tools_in_force

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import msgspec
 
 from context_node.admission.scheduler import gather_all, next_slice, take_turn
+from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.replica import Replica
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.lookups import stored_replica
 from context_node.service.positions import find_positions

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, next_slice, reserve_memory
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import context_view, describe_context
 from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, read

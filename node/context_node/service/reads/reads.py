@@ -10,7 +10,7 @@ from functools import partial
 from itertools import accumulate
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read

@@ -21,8 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
+from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, pause
 from context_node.service.routing import On, Operations, read, write

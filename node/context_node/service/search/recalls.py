@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from context_node import tokens
 from context_node.admission.scheduler import in_slices, next_slice
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.texts import said_text
-from context_node.replication.command_needs import id_rows
-from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.search.other_contexts import Asking, OtherContexts, source_scores

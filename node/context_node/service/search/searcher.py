@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from context_node._native import WordMatches
 from context_node.admission.scheduler import in_thread_if, next_slice
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import pause, same_context
 from context_node.state.api.searches import Coverage
 from context_node.state.search import ranking

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from context_node._native import hash_words
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
+from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.texts import message_text
-from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, find_context, pause, require_context, same_context
 from context_node.service.positions import find_positions

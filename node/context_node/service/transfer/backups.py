@@ -22,8 +22,8 @@ from context_node.backup.format import Restored
 from context_node.backup.pages import Origin
 from context_node.backup.resharding import cluster_id_in
 from context_node.backup.row_checks import check_policy
-from context_node.replication.replica import Replica
-from context_node.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files, is_corrupt_file
 from context_node.service.history import ROWS_PER_READ, HistoryReader

@@ -31,8 +31,8 @@ from context_node.backup.row_checks import (
     parse_record,
     read_message,
 )
+from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
-from context_node.replication.replica import Replica
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write

@@ -12,8 +12,8 @@ from itertools import count
 from typing import NamedTuple
 
 from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
+from context_node.cluster.replication.replica import Replica
 from context_node.messages.rewrites import Rewrite
-from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.windows.refills import (
     NewestMessages,

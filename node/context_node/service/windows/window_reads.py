@@ -26,9 +26,9 @@ from context_node.admission.scheduler import (
     next_slice,
     reserve_memory,
 )
+from context_node.cluster.replication.replica import Replica
 from context_node.formats.acceptance import model_named, plain_name
 from context_node.messages.rewrites import Rewrite
-from context_node.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,

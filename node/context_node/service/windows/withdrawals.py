@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from context_node.admission.scheduler import gather_all, next_slice
-from context_node.replication.replica import Replica
+from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import Tenants, require_context
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, write

@@ -1,0 +1,266 @@
+"""The administrator's view of the cluster, and the steps that change it. Works on every node.
+
+All steps are idempotent. The view includes nodes that do not respond, as not alive.
+`placement/planner.py` decides which steps to take.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from context_node.cluster.nodes import rpc
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.endpoint import Endpoint
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import AdminCommand, NodeStatus
+from context_node.cluster.nodes.status.overview import Absence, cluster_view
+from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.control.health.cluster_view import (
+    ClusterView,
+    NodePolicies,
+    ReplicaDigest,
+    SelfView,
+    ShardComparison,
+)
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable
+from context_node.state.shard.cluster_state import (
+    AdvanceEpoch,
+    MarkNode,
+    NodeRecord,
+    RaiseLevel,
+    SetReplication,
+)
+from context_node.storage.databases.rows import StateDigest
+
+LOOK_TIMEOUT_S = 2.0
+"""Maximum time that a node has to report its status."""
+
+COMPARE_TIMEOUT_S = 20.0
+"""Maximum time that the replicas of a shard have to hash their state."""
+
+
+@dataclass(eq=False)
+class ClusterAdmin:
+    """The admin API of a node in a cluster. `epoch` is the caller's: a step with an older epoch
+    than the newest seen is refused. 0 is not compared.
+    `shards` is the number of shards of contexts. `absence`: see `cluster_view`."""
+
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    endpoint: Endpoint
+    shards: int
+    random_bytes: Callable[[int], bytes]
+    describe_self: Callable[[], SelfView]
+    """Returns this node and its state, also while it waits for a cluster."""
+    begin_cluster: Callable[[str], None]
+    """Makes this node start a cluster, if it waits for one. Returns before the cluster exists.
+    Idempotent."""
+    absence: Absence
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node leads the system group. Only the balancer on that node acts."""
+        return (
+            self.members.number != 0
+            and self.reports.find_leader(SYSTEM_SHARD) == self.members.number
+        )
+
+    async def changed(self, timeout_s: float) -> None:
+        """Wait until replicas or leaders may need to move, at most `timeout_s`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self.reports.changed.wait()
+        self.reports.changed.clear()
+
+    async def get_cluster(self) -> ClusterView:
+        """Ask every member for its status. Takes `LOOK_TIMEOUT_S` if one does not respond."""
+        members = self.members.all()
+        statuses = await asyncio.gather(*(self._status(node.number) for node in members))
+        alive = {status.number: status for status in statuses if status is not None}
+        return cluster_view(
+            number=self.members.number,
+            cluster_id=self.connections.transport.identity.cluster_id,
+            shards_count=self.shards,
+            members=members,
+            alive=alive,
+            level=self.members.level(),
+            absence=self.absence,
+        )
+
+    async def _status(self, number: int) -> NodeStatus | None:
+        """The status of a node. One that this node does not reach is asked through another, so that
+        every node gives the same view."""
+        with suppress(ApiError):
+            return await self.endpoint.call(number, rpc.describe, timeout_s=LOOK_TIMEOUT_S)
+        for way in self.reports.ways_to(number):
+            with suppress(ApiError):
+                return await self.endpoint.call(
+                    way, rpc.describe_other, number, timeout_s=LOOK_TIMEOUT_S
+                )
+        return None
+
+    # --- steps --------------------------------------------------------------------------------
+
+    async def add_learner(self, shard: int, node: int, epoch: int = 0) -> None:
+        """Add a replica of a shard on a node, as a learner."""
+        self._check_node(node)
+        await self._advance(epoch)
+        await self.endpoint.call_leader(self._checked(shard), rpc.add_learner, shard, node)
+
+    async def change_members(
+        self, shard: int, promote: tuple[int, ...], remove: tuple[int, ...], epoch: int = 0
+    ) -> None:
+        """Make learners voters and remove replicas, in one joint change."""
+        await self._advance(epoch)
+        await self.endpoint.call_leader(
+            self._checked(shard), rpc.change_members, shard, promote, remove
+        )
+
+    async def transfer_leader(self, shard: int, node: int, epoch: int = 0) -> None:
+        """Transfer a shard's leadership to its voter on a node."""
+        self._check_node(node)
+        await self._advance(epoch)
+        await self.endpoint.call_leader(self._checked(shard), rpc.transfer_leader, shard, node)
+
+    async def mark_node(
+        self,
+        number: int,
+        *,
+        cordoned: bool | None = None,
+        draining: bool | None = None,
+        removed: bool | None = None,
+        epoch: int = 0,
+    ) -> None:
+        """Cordon, drain or remove a node; None changes nothing. Raises `Unprocessable` for the
+        removal of a node that still has replicas: drain it first."""
+        self._check_node(number)
+        if removed:
+            view = await self.get_cluster()
+            held = [
+                shard.shard
+                for shard in view.shards
+                if any(one.node == number for one in shard.replicas)
+            ]
+            if held:
+                raise Unprocessable(
+                    f"Node {self.members.node_name(number)} still belongs to {len(held)} shards;"
+                    " drain it first.",
+                    number=number,
+                    shards=held[:20],
+                )
+        await self._change(MarkNode(0, epoch, number, cordoned, draining, removed))
+
+    async def set_replication(self, factor: int, epoch: int = 0) -> None:
+        """Set the number of voters that each shard should have."""
+        await self._change(SetReplication(0, epoch, factor))
+
+    async def raise_level(self, level: int, epoch: int = 0) -> None:
+        """Allow commands up to this revision. Refused while a member does not understand them.
+        Cannot be undone."""
+        await self._change(RaiseLevel(0, epoch, level))
+
+    async def policies(self) -> list[NodePolicies]:
+        """The named policies that the replicas of each node have."""
+        return await asyncio.gather(*map(self._policies, self.members.all()))
+
+    async def _policies(self, node: NodeRecord) -> NodePolicies:
+        try:
+            return await self.endpoint.call(node.number, rpc.policies, timeout_s=LOOK_TIMEOUT_S)
+        except ApiError:
+            return NodePolicies(node.number, node.name, False, 0, {})
+
+    async def compare(self, shard: int) -> ShardComparison:
+        """Make all replicas of a shard hash their state after the same log entry, and compare the
+        hashes. Raises `Unavailable` if no replica returned one."""
+        self._checked(shard)
+        view = await self.get_cluster()
+        members = next(each for each in view.shards if each.shard == shard).replicas
+        alive = {node.number for node in view.nodes if node.is_alive}
+        loop = asyncio.get_running_loop()
+        until = loop.time() + COMPARE_TIMEOUT_S
+        while True:
+            mark = self.random_bytes(8).hex()
+            await self.endpoint.call_leader(shard, rpc.compare, shard, mark)
+            found = await asyncio.gather(
+                *(
+                    self._digest(one.node, shard, mark, until if one.node in alive else 0.0)
+                    for one in members
+                )
+            )
+            if all(one is None or one.digest for one in found) or loop.time() > until:
+                break
+        taken = [one for one in found if one is not None and one.digest]
+        if not taken:
+            raise Unavailable(
+                f"No replica of shard {shard} responded with a digest; try again shortly.",
+                retry_after_s=1,
+            )
+        return ShardComparison(
+            shard,
+            taken[0].applied_index,
+            len(set(taken)) == 1,
+            [
+                ReplicaDigest(
+                    member.node, one.digest.hex() if one is not None and one.digest else None
+                )
+                for member, one in zip(members, found, strict=True)
+            ],
+        )
+
+    async def _digest(self, node: int, shard: int, mark: str, until: float) -> StateDigest | None:
+        """The digest of a node's replica; None if there is none by `until`."""
+        loop = asyncio.get_running_loop()
+        while loop.time() < until:
+            try:
+                found = await self.endpoint.call(
+                    node, rpc.digest, shard, mark, timeout_s=LOOK_TIMEOUT_S
+                )
+            except ApiError:
+                found = None
+            if found is not None:
+                return found
+            await asyncio.sleep(0.05)
+        return None
+
+    def find_node(self, name: str) -> int:
+        """The number of the node with this name or number. Raises `Unprocessable` unless exactly
+        one matches."""
+        members = self.members.all()
+        found = [node.number for node in members if node.name == name or str(node.number) == name]
+        if len(found) != 1:
+            names = ", ".join(f"{node.name} ({node.number})" for node in members)
+            what = (
+                f"Several nodes have the name {name}; give the number"
+                if found
+                else f"There is no node {name}"
+            )
+            raise Unprocessable(f"{what}. Nodes: {names}.", name=name)
+        return found[0]
+
+    async def _advance(self, epoch: int) -> None:
+        """Record the epoch in the system group, so that steps with an older one are refused.
+
+        The groups of the shards know no epoch, so this is a separate command before the step. A
+        step that an older administrator began a moment earlier still takes effect; it is safe, only
+        not wanted."""
+        if epoch:
+            await self._change(AdvanceEpoch(0, epoch))
+
+    async def _change(self, command: AdminCommand) -> None:
+        await self.endpoint.call_leader(SYSTEM_SHARD, rpc.change_cluster, command)
+
+    def _check_node(self, number: int) -> None:
+        if all(node.number != number for node in self.members.all()):
+            raise Unprocessable(f"There is no node {number} in this cluster.", number=number)
+
+    def _checked(self, shard: int) -> int:
+        if not (0 <= shard < self.shards or shard == SYSTEM_SHARD):
+            raise Unprocessable(
+                f"There is no shard {shard}. Shards are 0 to {self.shards - 1}; {SYSTEM_SHARD} is"
+                " the system group.",
+                shard=shard,
+            )
+        return shard

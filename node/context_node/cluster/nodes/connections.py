@@ -1,0 +1,181 @@
+"""The connections of this node to the other members of its cluster.
+
+Only one-way messages of members are delivered (P11). `heartbeat`, `reports` and `endpoint` give
+them and the requests their meaning.
+"""
+
+import asyncio
+import errno
+import os
+from collections.abc import Callable, Iterable
+
+from context_node.base.config.settings import ClusterOptions
+from context_node.base.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.tls import Credentials
+from context_node.cluster.nodes.members import Members, address
+from context_node.cluster.replication.shards import NotShardLeader
+from context_node.cluster.transport.frames import PeerLost, PeerRefused, PeerUnavailable
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.cluster.transport.mesh import Absence, RequestHandler, Transport
+
+ASK_ONCE_S = 1.0
+"""See `MemberConnections.ask_once`."""
+
+MessageHandler = Callable[[PeerIdentity, bytes], None]
+
+
+class MemberConnections:
+    """One connection to each other member. Set the handlers and call `start` before the engine
+    runs, and call `stop` after it."""
+
+    def __init__(
+        self,
+        members: Members,
+        options: ClusterOptions,
+        tls: Credentials | None,
+        random_bytes: Callable[[int], bytes],
+        make_transport: Callable[..., Transport] = Transport,
+    ) -> None:
+        """With `tls`, nodes prove their identity by certificate as well as by the secret. Raises
+        `SecretError`."""
+        self.options = options
+        self.secrets = ClusterSecrets(options.cluster_secret_file, options.cluster_secret or "")
+        self.advertised = ""
+        """The address that other nodes dial, once this node listens."""
+        self._members = members
+        self._tls = tls
+        self._random_bytes = random_bytes
+        self._make_transport = make_transport
+        self._transport: Transport | None = None
+        self._message_handlers: dict[bytes, MessageHandler] = {}
+        self._handle_request: RequestHandler | None = None
+        self._listeners: list[Callable[[int, bool], None]] = []
+        self.secrets.on_change(self._take_secrets)
+
+    def on_message(self, kind: bytes, handler: MessageHandler) -> None:
+        """Call `handler` with the sender and the body of each message that begins with `kind`."""
+        self._message_handlers[kind] = handler
+
+    def on_request(self, handler: RequestHandler) -> None:
+        """Respond to each request with the result of `handler`. The sender may be no member."""
+        self._handle_request = handler
+
+    def on_change(self, listener: Callable[[int, bool], None]) -> None:
+        """Call `listener` with a node and whether it is connected, each time that changes."""
+        self._listeners.append(listener)
+
+    async def start(self, store: str) -> None:
+        """Listen for other nodes as the data directory `store`. Raises RuntimeError if the address
+        cannot be used. May be called again after `stop`."""
+        transport = self._new_transport(store)
+        host, port = self.options.peer_host, self.options.peer_port
+        try:
+            port = await transport.listen(host, port)
+        except OSError as error:
+            why = os.strerror(error.errno) if error.errno else str(error)
+            what = "Give another --peer-host or --peer-port."
+            if error.errno == errno.EADDRINUSE:
+                what = "Stop the program that uses the port, or give another --peer-port."
+            raise RuntimeError(
+                f"Cannot listen for other nodes on {host}:{port}: {why}. {what}"
+            ) from error
+        self._transport = transport
+        self.advertised = self.options.peer_address or f"{host}:{port}"
+
+    def _new_transport(self, store: str) -> Transport:
+        return self._make_transport(
+            PeerIdentity(self._members.cluster_id, self._members.number, store, self._members.name),
+            self.secrets,
+            random_bytes=self._random_bytes,
+            on_message=self._on_message,
+            on_request=self._handle_request,
+            on_peer=self._on_peer,
+            tls=self._tls,
+        )
+
+    async def ask_once(self, store: str, peers: Iterable[str], request: bytes) -> list[bytes]:
+        """Send a request to each of these addresses, as the data directory `store`, and return the
+        responses that come within `ASK_ONCE_S`. Works before `start` and after `stop`."""
+        transport = self._new_transport(store)
+
+        async def ask(peer: str) -> bytes | None:
+            try:
+                return await transport.request_address(*address(peer), request, ASK_ONCE_S)
+            except (PeerUnavailable, PeerLost, PeerRefused, OSError, ValueError):
+                return None
+
+        try:
+            responses = await asyncio.gather(*map(ask, peers))
+        finally:
+            await transport.close()
+        return [response for response in responses if response is not None]
+
+    async def stop(self) -> None:
+        """Close every connection. May be called at any time, also repeatedly."""
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            await transport.close()
+
+    @property
+    def transport(self) -> Transport:
+        """The connections to other nodes. Raises `NotShardLeader` before `start` and after `stop`;
+        the call was not sent then, so the caller may ask another node."""
+        if self._transport is None:
+            raise NotShardLeader("The node is not connected to the others now; try again shortly.")
+        return self._transport
+
+    def _take_secrets(self) -> None:
+        if self._transport is not None:
+            self._transport.take_secrets()
+
+    def become(self, number: int, cluster_id: str) -> None:
+        """Set this node's number and cluster, and connect to the members."""
+        self._members.become(number, cluster_id)
+        old = self.transport.identity
+        self.transport.identity = PeerIdentity(cluster_id, number, old.store, old.name)
+        self.connect_all()
+
+    def connect_all(self) -> None:
+        """Keep one connection to every other member, and no connection to other nodes."""
+        for node in self._members.others():
+            try:
+                host, port = address(self._members.peer_address(node))
+            except ValueError:
+                continue
+            self.transport.connect(node.number, host, port, node.store)
+        system = self._members.system_state()
+        if system is not None:
+            for number, node in system.nodes.items():
+                if node.removed:
+                    self.transport.forget(number)
+
+    def hear_address(self, store: str, peer: str) -> None:
+        """Take the peer address that a member announced."""
+        # The members ignore this node until it belongs to the cluster.
+        if self._members.hear_address(store, peer) and self._members.number:
+            self.connect_all()
+
+    def send(self, node: int, kind: bytes, body: bytes = b"", *, bulk: bool = False) -> bool:
+        """Send a one-way message. Returns False if it is dropped. `bulk` yields to all others."""
+        return self._transport is not None and self._transport.send(node, kind + body, bulk=bulk)
+
+    def is_connected(self, node: int) -> bool:
+        """Whether this node has a connection to another one."""
+        return self._transport is not None and self._transport.is_connected(node)
+
+    def absence(self, node: int) -> Absence:
+        """See `Transport.absence`."""
+        return Absence() if self._transport is None else self._transport.absence(node)
+
+    def _on_message(self, peer: PeerIdentity, payload: bytes) -> None:
+        # A connection that is closing may still deliver messages.
+        if self._transport is None:
+            return
+        if not self._members.has(peer):
+            self._members.may_be_new(peer)
+        elif (handler := self._message_handlers.get(payload[:1])) is not None:
+            handler(peer, payload[1:])
+
+    def _on_peer(self, node: int, is_connected: bool) -> None:
+        for listener in self._listeners:
+            listener(node, is_connected)

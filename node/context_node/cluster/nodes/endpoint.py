@@ -1,0 +1,214 @@
+"""Makes the calls of `rpc` to other nodes, and handles theirs.
+
+A call is forwarded at most once, and a write whose response was lost is never sent again (P13).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar, TypeVarTuple
+
+import msgspec
+
+from context_node.base.config.settings import ClusterOptions
+from context_node.cluster.nodes import rpc
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import RemoteCall
+from context_node.cluster.replication.pending import NO_LEADER, outcome_unknown
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.shards import NotShardLeader
+from context_node.cluster.transport.frames import (
+    WRITE_LOW_BYTES,
+    PeerBusy,
+    PeerLost,
+    PeerRefused,
+    PeerUnavailable,
+)
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.state.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
+
+Arguments = TypeVarTuple("Arguments")
+Result = TypeVar("Result")
+
+LEADER_WAIT_S_MIN = 3.0
+"""Minimum of `leader_wait_s`, unless the request timeout is too short for it."""
+
+
+def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
+    """Maximum time that a request waits for a leader: two elections, since the first may split the
+    votes. At most half of the request timeout: after a timeout the client cannot know whether a
+    write was begun."""
+    election_s = 2 * options.raft_tick_s * options.election_ticks
+    return min(max(LEADER_WAIT_S_MIN, 2 * election_s), timeout_s / 2)
+
+
+class Endpoint:
+    """This node's end of all calls: client and server."""
+
+    def __init__(
+        self,
+        shards: ShardDirectory,
+        members: Members,
+        connections: MemberConnections,
+        reports: Reports,
+        timeout_s: float,
+    ) -> None:
+        self._shards = shards
+        self._members = members
+        self._connections = connections
+        self._reports = reports
+        self._calls: dict[str, RemoteCall[*tuple[Any, ...], Any]] = {}
+        """By their names on the wire."""
+        self._handlers: dict[object, Callable[..., Awaitable[Any]]] = {}
+        """By call."""
+        self._asked = 0
+        self.timeout_s = timeout_s
+        """Default maximum time for a call."""
+        self.leader_wait_s = leader_wait_s(connections.options, timeout_s)
+        connections.on_request(self._handle)
+        self.serve(rpc.leader, self._leader)
+
+    # --- client -------------------------------------------------------------------------------
+
+    async def call(
+        self,
+        node: int,
+        call: RemoteCall[*Arguments, Result],
+        *arguments: *Arguments,
+        timeout_s: float | None = None,
+    ) -> Result:
+        """Call a node, which may be this one, and return its result.
+
+        Raises the `ApiError` that the node returns, `NotShardLeader` if it cannot be reached,
+        `Overloaded` if it has too many requests, and without a response `OutcomeUnknown` for a
+        write and `Unavailable` for a read.
+        """
+        if node == self._members.number:
+            result: Result = await self._handlers[call](*arguments)
+            return result
+        request = call.encode(*arguments)
+        try:
+            response = await self._connections.transport.request(
+                node,
+                request,
+                self.timeout_s if timeout_s is None else timeout_s,
+                # Raft's messages overtake the bulk lane.
+                bulk=len(request) >= WRITE_LOW_BYTES or call.name == rpc.snapshot_chunk.name,
+            )
+        except PeerUnavailable as error:
+            raise NotShardLeader(
+                f"Node {self._members.node_name(node)} cannot be reached; try again shortly.",
+                why=str(error),
+            ) from None
+        except PeerBusy:
+            raise Overloaded(
+                f"Node {self._members.node_name(node)} has too many requests; try again shortly.",
+                retry_after_s=1,
+            ) from None
+        except (PeerRefused, PeerLost):
+            # A handler may also fail after the write was committed.
+            if call.is_write:
+                raise outcome_unknown() from None
+            raise Unavailable(
+                f"Node {self._members.node_name(node)} did not respond; try again shortly.",
+                retry_after_s=1,
+            ) from None
+        return call.decode_response(response)
+
+    async def call_leader(
+        self, shard: int, call: RemoteCall[*Arguments, Result], *arguments: *Arguments
+    ) -> Result:
+        """Call the node that leads a shard, which may be this one. Waits up to
+        `leader_wait_s` for an election. Raises as `call`, and `Unavailable` without
+        a leader."""
+        held = self._shards.held(shard)
+        if (
+            held is not None
+            and held.write_error is not None
+            and (held.is_only_voter or not held.has_peers)
+        ):
+            raise Unavailable(held.write_error)  # no other node can lead the shard
+        loop = asyncio.get_running_loop()
+        until = loop.time() + self.leader_wait_s
+        named = 0
+        while True:
+            leader = named or self._reports.find_leader(shard) or await self._ask_leader(shard)
+            named = 0
+            try:
+                if leader:
+                    return await self.call(leader, call, *arguments)
+            except NotShardLeader as error:
+                # The call had no effect, so another node may be asked: the one that the error
+                # names, or the next leader that this node learns of.
+                named = error.leader if error.leader != leader else 0
+            if loop.time() >= until:
+                raise Unavailable(NO_LEADER, retry_after_s=1)
+            await asyncio.sleep(0.005 if named else 0.05)
+
+    def reaches(self, node: int) -> bool:
+        """Whether that is this node, or one to which it has a connection."""
+        return node == self._members.number or self._connections.is_connected(node)
+
+    async def _ask_leader(self, shard: int) -> int:
+        """The leader of a shard according to another node; 0 if unknown. A node that has just
+        joined needs this, as it has no reports yet."""
+        others = self._members.others()
+        self._asked += 1
+        for index in range(len(others)):
+            node = others[(self._asked + index) % len(others)].number
+            if self._connections.is_connected(node):
+                try:
+                    return await self.call(node, rpc.leader, shard, timeout_s=1.0)
+                except ApiError:
+                    return 0
+        return 0
+
+    # --- server -------------------------------------------------------------------------------
+
+    def serve(
+        self,
+        call: RemoteCall[*Arguments, Result],
+        handler: Callable[[*Arguments], Awaitable[Result]],
+    ) -> None:
+        """Respond to a call with the result of `handler`, which replaces an earlier one."""
+        self._calls[call.name] = call
+        self._handlers[call] = handler
+
+    def require_leader(self, shard: int) -> Replica:
+        """The replica of a shard that this node leads. Raises `NotShardLeader` if it does not."""
+        replica = self._shards.held(shard)
+        if replica is None or not replica.leads:
+            raise NotShardLeader(leader=self._reports.find_leader(shard))
+        return replica
+
+    async def _leader(self, shard: int) -> int:
+        return self._reports.find_leader(shard)
+
+    async def _handle(self, peer: PeerIdentity, payload: bytes) -> bytes:
+        try:
+            name, data = rpc.decode_request(payload)
+            # A node that is no member may only ask to become one.
+            if name != rpc.join.name and not self._members.has(peer):
+                return rpc.encode_error(self._non_member_error(peer))
+            call = self._calls[name]
+            arguments = call.decode_arguments(data)
+        except (msgspec.MsgspecError, KeyError) as error:
+            return rpc.encode_error(
+                Unavailable(
+                    "This node does not know the call; it runs another version.", why=str(error)
+                )
+            )
+        try:
+            return rpc.encode_result(await self._handlers[call](*arguments))
+        except ApiError as api_error:
+            drop_tracebacks(api_error)
+            return rpc.encode_error(api_error)
+
+    def _non_member_error(self, peer: PeerIdentity) -> ApiError:
+        if self._members.may_be_new(peer):
+            return NotShardLeader(
+                "This node does not know the calling node as a member yet; try again shortly."
+            )
+        return Unavailable("The calling node is not a member of this cluster.")

@@ -1,0 +1,206 @@
+"""Keeps the Raft groups of a cluster running: their ticks, their messages, and signs of life.
+
+A node has two periodic loops: ticks for its Raft groups, and reports to the other nodes.
+
+`RaftMessages` carries the messages of the groups between the engines of two nodes. A quiesced group
+sends nothing, so nodes send each other liveness messages. When a node becomes silent, the groups
+that it led are woken to elect another leader.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+import msgspec
+
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.membership import Membership
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import AWAKE, BEAT, QUIESCE, RAFT, ReportedShard
+from context_node.cluster.nodes.status.members_watch import MembersWatch
+from context_node.cluster.replication.engine import ShardMessage
+from context_node.cluster.replication.quiescence import QuiesceNotice, Watch, watchers
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.raft import MessageKind, peek_message
+
+logger = logging.getLogger("contextstore.cluster")
+
+REPEAT_ROUNDS = 4
+"""Rounds after which an unchanged report is sent again."""
+
+BULK_BYTES = 16 * 1024
+"""Size from which an append message yields to all other messages."""
+
+_raft_messages = msgspec.msgpack.Decoder(list[ShardMessage])
+_quiesced = msgspec.msgpack.Decoder(tuple[QuiesceNotice, ...])
+_shards = msgspec.msgpack.Decoder(tuple[int, ...])
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class RaftMessages:
+    """Sends the messages of this node's engine, and passes it those of other nodes."""
+
+    def __init__(self, store: ReplicaStore, connections: MemberConnections) -> None:
+        self._store = store
+        self._connections = connections
+        self._watch = Watch(connections.options.election_ticks)
+        # Reports are no sign of life: a node whose disk is full still sends them, but the groups
+        # that it led need a new leader.
+        for kind in (RAFT, QUIESCE, AWAKE, BEAT):
+            connections.on_message(kind, partial(self._receive, kind))
+        connections.on_change(self._on_connection)
+
+    def send(self, node: int, messages: list[ShardMessage]) -> None:
+        """Send Raft messages to a node. Large append messages yield to the others, so that they do
+        not delay heartbeats."""
+        small: list[ShardMessage] = []
+        large: list[ShardMessage] = []
+        for each in messages:
+            is_large = len(each[1]) >= BULK_BYTES and peek_message(each[1])[0] == MessageKind.APPEND
+            (large if is_large else small).append(each)
+        is_sent = not small or self._connections.send(node, RAFT, _encode(small))
+        for each in large:
+            is_sent &= self._connections.send(node, RAFT, _encode([each]), bulk=True)
+        if not is_sent:
+            self._lost(node)
+
+    def tick(self) -> None:
+        """Count one tick, and wake the groups led by nodes that have become silent."""
+        for node in self._watch.tick():
+            self._wake_led_by(node)
+
+    def _receive(self, kind: bytes, peer: PeerIdentity, body: bytes) -> None:
+        self._watch.heard(peer.node)
+        if (engine := self._store.engine) is None:
+            return
+        if kind == RAFT:
+            engine.receive(peer.node, _raft_messages.decode(body))
+        elif kind == QUIESCE:
+            if awake := engine.quiesce(peer.node, _quiesced.decode(body)):
+                self._connections.send(peer.node, AWAKE, _encode(tuple(awake)))
+        elif kind == AWAKE:
+            engine.wake(_shards.decode(body))
+
+    def _on_connection(self, node: int, is_connected: bool) -> None:
+        if not is_connected:
+            self._lost(node)
+
+    def _lost(self, node: int) -> None:
+        if self._store.engine is not None:
+            self._store.engine.lost(node)
+        self._wake_led_by(node)
+
+    def _wake_led_by(self, node: int) -> None:
+        silent_ticks = self._watch.forget(node)
+        if self._store.engine is not None:
+            self._store.engine.wake_led_by(node, silent_ticks)
+
+
+@dataclass(eq=False)
+class Heartbeat:
+    """Both loops. The node runs each as a task.
+    `conditions` returns those of this node."""
+
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    raft_messages: RaftMessages
+    membership: Membership
+    watch: MembersWatch
+    conditions: Callable[[], tuple[str, ...]]
+
+    def __post_init__(self) -> None:
+        self._options = options = self.connections.options
+        self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
+
+    async def run_ticks(self) -> None:
+        """Tick every group each `raft_tick_s`. Missed ticks are skipped: after a pause
+        they would start elections."""
+        loop = asyncio.get_running_loop()
+        options = self._options
+        due, ticks = loop.time(), 0
+        while True:
+            due = max(due + options.raft_tick_s, loop.time())
+            await asyncio.sleep(due - loop.time())
+            self.pauses.note(loop.time() - due)
+            ticks += 1
+            engine = self.store.engine
+            if engine is None or engine.is_failed:
+                continue
+            for node, notices in engine.tick().items():
+                self.connections.send(node, QUIESCE, _encode(notices))
+            if ticks % options.heartbeat_ticks == 0:
+                for node in watchers(engine.replicas.values()):
+                    if node != self.members.number:
+                        self.connections.send(node, BEAT)
+            if engine.has_new_leader:
+                engine.has_new_leader = False
+                self.reports.report_due.set()
+                self.reports.changed.set()
+            engine.leaderships.tell(logger)
+            self.raft_messages.tick()
+
+    async def run_reports(self) -> None:
+        """Report the shards that this node leads, and keep its connections and member list up to
+        date."""
+        rounds = 0
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._options.report_s):
+                    await self.reports.report_due.wait()
+            self.reports.report_due.clear()
+            rounds += 1
+            is_due = rounds % REPEAT_ROUNDS == 0
+            self.connections.connect_all()
+            if self.members.keep():
+                self.reports.changed.set()
+            self.members.check_level()
+            self.watch.note_links()
+            self.reports.send(self._led(), self.conditions(), is_due=is_due)
+            asks = is_due and not self.members.holds_system()
+            if asks or self.members.unknown:
+                await self.membership.ask_nodes()
+            if asks and self._options.renew_removed and rounds % 16 == 0:
+                await self.membership.check_membership()
+
+    def _led(self) -> Iterable[ReportedShard]:
+        for replica in self.store.shards.all():
+            # A new leader may have an old configuration until it has applied an entry of its own
+            # term.
+            if replica.leads and replica.applied_term == replica.group.term:
+                yield ReportedShard(
+                    replica.shard,
+                    replica.group.term,
+                    replica.applied_index,
+                    tuple(sorted(replica.members.members)),
+                    self.watch.count_reachable(replica),
+                )
+
+
+class Pauses:
+    """Counts stalls of this process: Raft ticks that were late by more than half of `election_s`,
+    the election timeout in seconds. Causes are too little CPU, swapping, or a stopped process.
+    After a stall of a whole election timeout, the node loses its leaderships."""
+
+    def __init__(self, election_s: float) -> None:
+        self._election_s = election_s
+        self.count = 0
+
+    def note(self, late_s: float) -> None:
+        """A tick came `late_s` seconds after it was due."""
+        if 2 * late_s <= self._election_s:
+            return
+        self.count += 1
+        logger.warning(
+            "this node stood still for %.1f s; other nodes elect new leaders after %.1f s. Give it"
+            " more CPU or raise election_ticks",
+            late_s,
+            self._election_s,
+            extra={"event": "node_paused"},
+        )

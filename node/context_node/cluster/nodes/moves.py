@@ -1,0 +1,358 @@
+"""Moves replicas and leaderships between nodes.
+
+The leader of a shard adds, promotes and removes its replicas. Every replica gets a new id, which
+its node makes durable before the shard's configuration names it. So no Raft message can create a
+replica.
+
+Leaderships are transferred to other nodes on request, before this node stops, and while its disk is
+slow.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from context_node.cluster.nodes import rpc
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.endpoint import Endpoint
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import ReportedShard
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.replication.shards import NotShardLeader, host_node, replica_id_on
+from context_node.control.health.conditions import NodeCondition
+from context_node.raft import ChangeKind, ConfChangeRefused, NotLeader, ProposalDropped
+from context_node.state.api.errors import Unavailable, Unprocessable
+
+CHANGE_TIMEOUT_S = 20.0
+CONNECT_WAIT_S = 3.0
+"""Maximum time that a leader tries to reach the node of a new replica."""
+
+BLANK_KEPT_S = 60.0
+"""Time after which a node removes a blank replica that the shard's leader does not know: the leader
+has used another id."""
+
+CAUGHT_UP_ENTRIES = 1_000
+"""Maximum number of entries that a learner may be behind when it becomes a voter."""
+
+logger = logging.getLogger("contextstore.cluster")
+
+TRANSFER_TIMEOUT_S = 20.0
+
+TRANSFER_ASKS = 3
+"""Maximum number of attempts to transfer a leadership to one node. Raft aborts each after an
+election timeout, during which the shard takes no writes."""
+
+HAND_OVER_S = 2.0
+"""Maximum time that a stopping node waits for other nodes to lead its shards and to commit pending
+writes."""
+
+HAND_OVER_AGAIN_S = 0.05
+"""Interval between attempts to transfer leaderships that no follower has taken over."""
+
+FITNESS_LOOK_S = 0.5
+"""Interval between checks whether this node is fit to lead."""
+
+
+@dataclass(eq=False)
+class ConfChanges:
+    """Handles the calls that change a shard's replicas. `spawn` runs a task whose failure does not
+    end the node."""
+
+    store: ReplicaStore
+    members: Members
+    reports: Reports
+    endpoint: Endpoint
+    random_bytes: Callable[[int], bytes]
+    spawn: Callable[[Coroutine[Any, Any, None], str], None]
+
+    def __post_init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._started = self._loop.time()
+        self._created: dict[int, float] = {}
+        """By shard: the time at which this node created a blank replica."""
+        self.reports.on_led(self._drop_if_removed)
+        self.reports.on_led(self._end_quarantine)
+        self.endpoint.serve(rpc.create_replica, self.create_replica)
+        self.endpoint.serve(rpc.add_learner, self.add_learner)
+        self.endpoint.serve(rpc.change_members, self.change_members)
+
+    async def create_replica(self, shard: int, replica_id: int) -> None:
+        """Create a blank replica on this node, which waits for its leader's snapshot. Idempotent.
+
+        Raises `Unprocessable` if this node has another replica of the shard with data.
+        """
+        if host_node(replica_id) != self.members.number:
+            raise Unprocessable(
+                f"Replica {replica_id} belongs to node {host_node(replica_id)}, not to"
+                f" {self.members.number}."
+            )
+        present = self.store.shards.held(shard)
+        if present is not None:
+            if present.group.replica_id == replica_id:
+                return
+            if present.applied_index:
+                raise Unprocessable(
+                    f"This node already has another replica of shard {shard}.", shard=shard
+                )
+            await self.store.drop_replica(shard, present.group.replica_id)
+        await self.store.create_replica(shard, replica_id)
+        self._created[shard] = self._loop.time()
+
+    async def add_learner(self, shard: int, node: int) -> int:
+        """Add a replica on a node, as a learner, to a shard that this node leads. Returns the
+        replica's id; if the node already has one, that one's."""
+        leader = self.endpoint.require_leader(shard)
+        present = next(
+            (member for member in sorted(leader.members.members) if host_node(member) == node), None
+        )
+        if present is not None:
+            return present
+        replica_id = replica_id_on(node, self.random_bytes(5))
+        await self._create_on(node, shard, replica_id)
+        await self._change(
+            self.endpoint.require_leader(shard), [(ChangeKind.ADD_LEARNER, replica_id)]
+        )
+        return replica_id
+
+    async def _create_on(self, node: int, shard: int, replica_id: int) -> None:
+        """Make a node create a blank replica. Retries for `CONNECT_WAIT_S`: a node that has just
+        joined may not be connected yet."""
+        until = self._loop.time() + CONNECT_WAIT_S
+        while True:
+            try:
+                await self.endpoint.call(
+                    node, rpc.create_replica, shard, replica_id, timeout_s=CHANGE_TIMEOUT_S
+                )
+                return
+            except NotShardLeader as error:
+                if self._loop.time() > until:
+                    # The caller would take `NotShardLeader` to mean that another node leads.
+                    raise Unavailable(error.message, retry_after_s=1) from None
+            await asyncio.sleep(0.05)
+
+    async def change_members(
+        self, shard: int, promoted: tuple[int, ...], removed: tuple[int, ...]
+    ) -> None:
+        """Make learners voters and remove replicas, in one joint change. Idempotent.
+
+        Raises `Unprocessable` for a learner that is too far behind, and for the removal of the
+        leader: transfer its leadership first.
+        """
+        leader = self.endpoint.require_leader(shard)
+        status = leader.group.status()
+        progress = {one.replica_id: one for one in status.progress}
+        changes: list[tuple[int, int]] = []
+        for replica_id in promoted:
+            if replica_id in leader.members.voters:
+                continue
+            known = progress.get(replica_id)
+            if known is None:
+                raise Unprocessable(
+                    f"Replica {replica_id} is not a member of shard {shard}.", shard=shard
+                )
+            if known.match_index + CAUGHT_UP_ENTRIES < status.last_index or not known.recent_active:
+                raise Unprocessable(
+                    f"Replica {replica_id} of shard {shard} is too far behind to vote.", shard=shard
+                )
+            changes.append((ChangeKind.ADD_VOTER, replica_id))
+        for replica_id in removed:
+            if replica_id == leader.group.replica_id:
+                raise Unprocessable(
+                    f"Replica {replica_id} leads shard {shard}; transfer its leadership first.",
+                    shard=shard,
+                )
+            if replica_id in leader.members.members:
+                changes.append((ChangeKind.REMOVE, replica_id))
+        if changes:
+            await self._change(leader, changes)
+
+    async def _change(self, leader: Replica, changes: list[tuple[int, int]]) -> None:
+        """Propose a configuration change, and wait until it is applied and no longer joint."""
+        engine = self.store.running_engine()
+        try:
+            with leader.guarding():
+                index, _term = leader.group.propose_conf_change(changes)
+        except ConfChangeRefused as error:
+            raise Unavailable(
+                f"The members of shard {leader.shard} cannot change now: {error}.", retry_after_s=1
+            ) from None
+        except (NotLeader, ProposalDropped):
+            raise NotShardLeader() from None
+        engine.queue(leader)
+        until = self._loop.time() + CHANGE_TIMEOUT_S
+        while leader.applied_index < index or leader.members.joint:
+            if not leader.leads or self._loop.time() > until:
+                raise Unavailable(
+                    f"The change of shard {leader.shard}'s members is still under way; check the"
+                    " cluster's status.",
+                    retry_after_s=1,
+                )
+            await asyncio.sleep(0.01)
+
+    def _drop_if_removed(self, _node: int, led: ReportedShard) -> None:
+        """Drop this node's replica of a shard if it is not among the members that the leader
+        reported. A report from an older term or a lower applied index than the replica's is
+        ignored."""
+        replica = self.store.shards.held(led.shard)
+        if (
+            replica is None
+            or replica.group.replica_id in led.members
+            or led.term < (replica.applied_term if replica.group.poisoned else replica.group.term)
+            or led.applied < replica.applied_index
+        ):
+            return
+        age_s = self._loop.time() - self._created.get(led.shard, self._started)
+        if replica.applied_index or age_s > BLANK_KEPT_S:
+            self.spawn(
+                self._drop(partial(self.store.drop_replica, led.shard, replica.group.replica_id)),
+                "drop replica",
+            )
+
+    def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
+        """Drop a replica in quarantine once its shard works without it."""
+        if led.shard in self.store.quarantined and all(
+            host_node(member) != self.members.number for member in led.members
+        ):
+            self.spawn(self._drop(partial(self.store.drop_quarantined, led.shard)), "drop replica")
+
+    async def _drop(self, drop: Callable[[], Awaitable[None]]) -> None:
+        # While the storage starts over, nothing can be dropped. The leader reports again.
+        with suppress(Unavailable):
+            await drop()
+
+
+@dataclass(eq=False)
+class LeaderTransfers:
+    """Transfers this node's leaderships."""
+
+    store: ReplicaStore
+    connections: MemberConnections
+    reports: Reports
+    endpoint: Endpoint
+    clock: ClusterClock
+
+    def __post_init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.endpoint.serve(rpc.transfer_leader, self.transfer_leader)
+
+    async def transfer_leader(self, shard: int, node: int) -> None:
+        """Transfer a shard's leadership to its voter on a node, and wait until this node no longer
+        leads.
+
+        The shard takes no writes during an attempt. So there is none while the voter is silent, and
+        there are at most `TRANSFER_ASKS`.
+        """
+        if self.reports.find_leader(shard) == node:
+            return
+        leader = self.endpoint.require_leader(shard)
+        to = next((voter for voter in leader.members.voters if host_node(voter) == node), None)
+        if to is None:
+            raise Unprocessable(
+                f"Node {node} has no voter of shard {shard}.", shard=shard, node=node
+            )
+        engine, options = self.store.running_engine(), self.connections.options
+        now = self._loop.time()
+        until, asks, asks_at = now + TRANSFER_TIMEOUT_S, 0, now
+        while leader.leads:
+            status, now = leader.group.status(), self._loop.time()
+            if now > until or (asks == TRANSFER_ASKS and not status.transferee):
+                raise Unavailable(
+                    f"The leadership of shard {shard} was not taken over; try again.",
+                    retry_after_s=1,
+                )
+            # Raft resets `recent_active` of every member at the end of each election timeout.
+            is_heard = any(one.replica_id == to and one.recent_active for one in status.progress)
+            if (
+                not status.transferee
+                and now >= asks_at
+                and is_heard
+                and engine.hand_over(leader, to)
+            ):
+                # Pause between attempts for as long as one takes, so that writes get through.
+                asks, asks_at = asks + 1, now + 2 * options.raft_tick_s * options.election_ticks
+            await asyncio.sleep(0.01)
+        if leader.failure is not None:
+            raise NotShardLeader()
+
+    async def hand_over(self) -> None:
+        """Transfer every leadership to the most up-to-date follower, and wait for pending writes,
+        at most `HAND_OVER_S`. So no shard needs an election when this node stops. A shard without
+        other voters keeps its leader."""
+        until = self._loop.time() + HAND_OVER_S
+        asks = 0.0
+        while (now := self._loop.time()) < until:
+            if now >= asks:
+                # Raft aborts a transfer after an election timeout, and then counts every member as
+                # silent for a moment.
+                self._transfer_all({})
+                asks = now + HAND_OVER_AGAIN_S
+            held = [
+                each
+                for each in self.store.shards.all()
+                if each.failure is None and not each.is_only_voter
+            ]
+            if not any(each.group.is_leader or each.in_flight for each in held):
+                break
+            await asyncio.sleep(0.01)
+        if self.store.engine is not None:
+            # The heartbeat normally logs this, but it has ended.
+            self.store.engine.leaderships.tell(logger)
+
+    async def run_fitness_watch(self) -> None:
+        """While this node's disk is full or slow, or its clock is skewed, transfer its leaderships
+        to nodes that are better off. Without such a node, no leadership moves."""
+        before = ""
+        while True:
+            await asyncio.sleep(FITNESS_LOOK_S)
+            why, spared = self._unfitness()
+            if why != before:
+                self.reports.changed.set()
+            before = why
+            if why and (given := self._transfer_all(spared)):
+                logger.warning(
+                    "transferring %d leaderships to other nodes, because %s",
+                    given,
+                    why,
+                    extra={"event": "leaderships_moving"},
+                )
+
+    def _unfitness(self) -> tuple[str, list[int]]:
+        """Why this node should not lead (empty if it may), and the nodes that are no better."""
+        spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
+        if self.store.space.is_full:
+            return "the disk is full", spared
+        spared += self.reports.slow_nodes()
+        if self.store.has_slow_disk:
+            return "the disk is slow", spared
+        spared += self.reports.nodes_with(NodeCondition.CLOCK_SKEW)
+        return "the clock is skewed" if self.clock.skew_ms() else "", spared
+
+    def _transfer_all(self, spared: Collection[int]) -> int:
+        """Begin to transfer each leadership to the most up-to-date follower that is not on a
+        `spared` node. Returns the number of transfers."""
+        engine = self.store.engine
+        given = 0
+        for replica in self.store.shards.all():
+            if engine is None or not replica.leads:
+                continue
+            own, voters = replica.group.replica_id, replica.members.voters
+            status = replica.group.status()
+            others = [
+                one
+                for one in status.progress
+                if one.recent_active and one.replica_id in voters and one.replica_id != own
+            ]
+            if any(one.replica_id == status.transferee for one in others):
+                continue  # another attempt would restart the transfer under way
+            able = [one for one in others if host_node(one.replica_id) not in spared]
+            best = max(able, key=lambda one: one.match_index, default=None)
+            if best is not None and engine.hand_over(replica, best.replica_id):
+                given += 1
+        return given

@@ -1,0 +1,288 @@
+# mypy: disable-error-code="empty-body"
+"""The messages and calls that keep a cluster together, with their types.
+
+The functions below are only signatures: a decorator turns each into a `RemoteCall`, which encodes
+and decodes the declared types. The function's name is the call's name on the wire. `Endpoint` makes
+the calls and handles them:
+
+    status = await endpoint.call(node, rpc.describe)
+    endpoint.serve(rpc.describe, describe)
+
+A request with other types than declared is refused before it reaches a handler. The calls for
+operations on contexts follow from their methods: see `service/routing.py`.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
+
+import msgspec
+
+from context_node.cluster.replication.shards import NotShardLeader
+from context_node.control.health.cluster_view import ArchiveView, NodePolicies
+from context_node.control.health.services import ServiceView
+from context_node.state.api.errors import (
+    BY_RESULT_CODE,
+    ApiError,
+    OutcomeUnknown,
+    Unavailable,
+    to_result,
+)
+from context_node.state.shard.cluster_state import (
+    AdvanceEpoch,
+    BackupRecord,
+    MarkNode,
+    NodeRecord,
+    RaiseLevel,
+    RegisterNode,
+    SetReplication,
+)
+from context_node.storage.databases.rows import StateDigest
+
+
+class Welcome(msgspec.Struct, frozen=True, array_like=True):
+    """The response to a node that became a member."""
+
+    number: int
+    """Its number."""
+    cluster_id: str
+    shards: int
+    """Number of shards of contexts in the cluster."""
+    nodes: tuple[NodeRecord, ...]
+    """All members."""
+
+
+class Follower(msgspec.Struct, frozen=True, array_like=True):
+    """A replica's progress as its leader sees it."""
+
+    replica_id: int
+    match_index: int
+    is_active: bool
+
+
+class ReplicaStatus(msgspec.Struct, frozen=True, array_like=True):
+    """A replica as its node sees it."""
+
+    shard: int
+    replica_id: int
+    is_leader: bool
+    term: int
+    applied: int
+    last_index: int
+    voters: tuple[int, ...]
+    learners: tuple[int, ...]
+    is_joint: bool
+    failure: str | None
+    followers: tuple[Follower, ...]
+    """Empty unless this replica leads."""
+    is_corrupt: bool = False
+    is_restoring: bool = False
+
+
+class NodeHealth(msgspec.Struct, frozen=True, array_like=True):
+    """The conditions of a node and what they depend on. See `NodeView`."""
+
+    conditions: tuple[str, ...] = ()
+    disk_free_bytes: int | None = None
+    disk_size_bytes: int | None = None
+    certificate_expires_at: str | None = None
+    reason: str = ""
+    """More about conditions that only a comparison with the other nodes shows."""
+
+
+class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
+    """A node as it sees itself."""
+
+    number: int
+    version: str
+    is_ready: bool
+    reason: str
+    """Why the node is not ready."""
+    replicas: tuple[ReplicaStatus, ...]
+    epoch: int = 0
+    """The newest administrator's epoch in its replica of the system group; 0 without a replica."""
+    factor: int = 0
+    """The replication factor in its replica of the system group; 0 without a replica."""
+    revision: int = 1
+    """The newest revision of commands that the node understands."""
+    has_slow_disk: bool = False
+    archive: ArchiveView | None = None
+    """None without an archive."""
+    secrets: tuple[str, ...] = ()
+    """The names of the cluster secrets that the node accepts, the newest first."""
+    health: NodeHealth = NodeHealth()
+    last_backup: BackupRecord | None = None
+    unreachable_s: dict[int, float] = {}
+    """See `MembersWatch.unreachable_s`."""
+    services: dict[str, ServiceView] = {}
+
+
+AdminCommand = MarkNode | SetReplication | RaiseLevel | AdvanceEpoch
+"""A step of an administrator in the system group. The leader replaces `at_ms` by its own time."""
+
+
+RAFT, REPORT, QUIESCE, AWAKE, BEAT, KEYS = b"R", b"L", b"Q", b"W", b"B", b"K"
+"""The first byte of a one-way message: Raft messages by shard; a `Report`; groups that stop
+ticking; shards whose replica at the sender refuses to stop; a liveness message without a body."""
+
+
+class ReportedShard(msgspec.Struct, frozen=True, array_like=True):
+    """A shard that the reporting node leads."""
+
+    shard: int
+    term: int
+    applied: int
+    """The leader's applied index."""
+    members: tuple[int, ...]
+    """The ids of the shard's replicas at that index."""
+    replicas_reachable: int
+    """Number of complete replicas on nodes that the leader reaches."""
+
+
+class Report(msgspec.Struct, frozen=True, array_like=True):
+    """The periodic report of a node to the other members."""
+
+    led: tuple[ReportedShard, ...]
+    level: int = 1
+    """The feature level."""
+    has_slow_disk: bool = False
+    peer: str = ""
+    """The address that other nodes dial (`host:port`)."""
+    conditions: tuple[str, ...] = ()
+    """See `NodeCondition`. A newer version may know others."""
+    unreached: tuple[int, ...] | None = None
+    """The numbers of the members to which the node has no connection; None in a notice."""
+    clock_ms: int | None = None
+    """The node's clock, in Unix milliseconds; None in a notice."""
+    disk_room_bytes: int | None = None
+    """`DiskSpace.room_bytes`, rounded down; None if the node has plenty."""
+
+
+Arguments = TypeVarTuple("Arguments")
+Result = TypeVar("Result")
+
+_encode = msgspec.msgpack.Encoder().encode
+_pairs = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
+_errors: "msgspec.msgpack.Decoder[tuple[str, dict[str, Any]]]" = msgspec.msgpack.Decoder(
+    tuple[str, dict[str, Any]]
+)
+
+
+class RemoteCall(Generic[*Arguments, Result]):
+    """A call between nodes, with the types of its arguments and result."""
+
+    def __init__(self, name: str, types: Mapping[str, Any], *, is_write: bool) -> None:
+        """`types` has those of the arguments in their order, and that of the result as `return`."""
+        self.name = name
+        self.is_write = is_write
+        """Whether a lost response leaves the outcome unknown."""
+        self._result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(types["return"])
+        arguments = tuple(kind for name, kind in types.items() if name != "return")
+        self._arguments: msgspec.msgpack.Decoder[tuple[*Arguments]] = msgspec.msgpack.Decoder(
+            tuple.__class_getitem__(arguments)
+        )
+
+    def encode(self, *arguments: *Arguments) -> bytes:
+        """The call as a request."""
+        return _encode((self.name, arguments))
+
+    def decode_arguments(self, data: msgspec.Raw) -> tuple[*Arguments]:
+        """The arguments of a request. Raises `msgspec.MsgspecError` for other types."""
+        return self._arguments.decode(data)
+
+    def decode_response(self, data: bytes) -> Result:
+        """The result in a response. Raises the `ApiError` if the response is one."""
+        code, body = _pairs.decode(data)
+        if not code:
+            return self._result.decode(body)
+        message, details = _errors.decode(body)
+        if code == _NOT_HERE:
+            raise NotShardLeader(message, leader=int(details.get("leader", 0)))
+        if code in BY_RESULT_CODE:
+            error = BY_RESULT_CODE[code](message)
+            error.details = details
+            raise error
+        # Only a newer version knows this code, so a write may have been committed.
+        if self.is_write:
+            text = (
+                f"A node of a newer version did not confirm the write: {message} Retry with the"
+                " same Idempotency-Key to find out."
+            )
+            raise OutcomeUnknown(text, retry_after_s=1, why=code)
+        raise Unavailable(
+            f"A node of a newer version refused this: {message}", retry_after_s=1, why=code
+        )
+
+
+def decode_request(data: bytes) -> tuple[str, msgspec.Raw]:
+    """The name of the call in a request, and its arguments for `RemoteCall.decode_arguments`.
+    Raises `msgspec.MsgspecError` for bytes that are no request."""
+    return _pairs.decode(data)
+
+
+def encode_result(result: Any) -> bytes:
+    """The result of a call."""
+    return _encode(("", result))
+
+
+def encode_error(error: ApiError) -> bytes:
+    """The error of a call."""
+    if isinstance(error, NotShardLeader):
+        return _encode((_NOT_HERE, (error.message, {**error.details, "leader": error.leader})))
+    return _encode((to_result(error).code, (error.message, dict(error.details))))
+
+
+_NOT_HERE = "not_here"
+"""The code of `NotShardLeader` between nodes. The leader is sent in the details."""
+
+
+def _read(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, Result]:
+    return RemoteCall(signature.__name__, get_type_hints(signature), is_write=False)
+
+
+def _write(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, Result]:
+    return RemoteCall(signature.__name__, get_type_hints(signature), is_write=True)
+
+
+# --- the cluster: changes are sent to the leader of the system group --------------------------
+
+
+@_write
+def join(member: RegisterNode, cluster_id: str) -> Welcome:
+    """`cluster_id`: the cluster that the member's data belongs to; empty if none."""
+
+
+@_read
+def nodes() -> tuple[NodeRecord, ...]: ...
+@_read
+def describe() -> NodeStatus: ...
+@_read
+def describe_other(number: int) -> NodeStatus: ...
+@_read
+def notice(number: int, conditions: tuple[str, ...], reason: str) -> None: ...
+@_read
+def leader(shard: int) -> int: ...
+@_read
+def policies() -> NodePolicies: ...
+@_write
+def change_cluster(command: AdminCommand) -> None: ...
+@_write
+def compare(shard: int, mark: str) -> None: ...
+@_read
+def digest(shard: int, mark: str) -> StateDigest | None: ...
+
+
+# --- replicas: sent to the shard's leader, or to the node that gets the replica ---------------
+
+
+@_write
+def create_replica(shard: int, replica_id: int) -> None: ...
+@_write
+def add_learner(shard: int, node: int) -> int: ...
+@_write
+def change_members(shard: int, promoted: tuple[int, ...], removed: tuple[int, ...]) -> None: ...
+@_write
+def transfer_leader(shard: int, node: int) -> None: ...
+@_read
+def snapshot_chunk(shard: int, index: int, number: int) -> bytes: ...
+@_read
+def snapshot_done(shard: int, replica_id: int, is_installed: bool) -> None: ...

@@ -1,0 +1,254 @@
+"""The conditions of all members, and the state of all shards, as this node knows them.
+
+This costs no calls: it uses the connections and the reports that nodes send each other. So every
+node has these figures for its metrics, also when the failing node cannot be asked.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import NamedTuple
+
+from context_node.cluster.nodes.clock import ClusterClock
+from context_node.cluster.nodes.connections import MemberConnections
+from context_node.cluster.nodes.members import Members
+from context_node.cluster.nodes.moves import CAUGHT_UP_ENTRIES
+from context_node.cluster.nodes.reports import Reports
+from context_node.cluster.nodes.rpc import ReportedShard
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.replica_store import ReplicaStore
+from context_node.cluster.replication.shards import SYSTEM_SHARD, host_node
+from context_node.control.health.conditions import NodeCondition
+from context_node.control.placement.machines import TOLERANT_VOTERS_MIN, is_fatal
+from context_node.control.placement.planner import largest_odd
+from context_node.state.shard.cluster_state import NodeRecord
+
+RESTART_S_MAX = 330.0
+"""Time after which a node that kept restarting counts as unreachable. Kubernetes waits up to five
+minutes before it starts a container again."""
+
+
+PARTITIONED_S = 10.0
+"""Time after which the network is to blame if only other nodes reach a member. One that has just
+returned is not connected to all nodes at once."""
+
+LOOK_S_MAX = 5.0
+"""Maximum time that one look adds to `unreachable_s`. A node that stood still has seen nothing."""
+
+
+class MemberCondition(NamedTuple):
+    """One condition of a member."""
+
+    node: NodeRecord
+    condition: str
+    """A `NodeCondition`, or one that only a newer version knows."""
+
+
+class MemberAbsence(NamedTuple):
+    """Why a member does not respond."""
+
+    condition: NodeCondition
+    reason: str
+    """As text for an administrator."""
+
+
+@dataclass(eq=False)
+class MembersWatch:
+    """`own` returns the conditions of this node."""
+
+    store: ReplicaStore
+    members: Members
+    connections: MemberConnections
+    reports: Reports
+    clock: ClusterClock
+    own: Callable[[], tuple[NodeCondition, ...]]
+
+    def __post_init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._reported_replicas: dict[int, int] = {}
+        """By shard: the number of replicas that its leader reported."""
+        self._cut_since: dict[int, float] = {}
+        """By member: since when other nodes reach it and this one does not."""
+        self._unreachable_s: dict[int, float] = {}
+        self._looked_at = self._loop.time()
+        self.reports.on_led(self._note_replicas)
+
+    def _note_replicas(self, _node: int, led: ReportedShard) -> None:
+        self._reported_replicas[led.shard] = led.replicas_reachable
+
+    # --- nodes --------------------------------------------------------------------------------
+
+    def conditions(self) -> Iterator[MemberCondition]:
+        """The conditions of all members."""
+        for node in self.members.all():
+            if node.number == self.members.number:
+                known: tuple[str, ...] = self.own()
+            elif self.connections.is_connected(node.number):
+                received = self.reports.received.get(node.number)
+                known = () if received is None else received.report.conditions
+            elif self.reports.ways_to(node.number):
+                known = ()  # the nodes that reach it report its conditions
+            else:
+                known = (self.absence(node).condition,)
+            for condition in known:
+                yield MemberCondition(node, condition)
+
+    def absence(self, node: NodeRecord) -> MemberAbsence:
+        """Why a member does not respond, as far as this node knows."""
+        why, is_silent, has_secret_mismatch = self.connections.absence(node.number)
+        if why.startswith("cannot"):
+            why = f"{self.members.name} {why}"
+        if self._has_lost_data(node):
+            return MemberAbsence(
+                NodeCondition.DATA_LOST, "a node with this name has joined without data"
+            )
+        if (received := self.reports.received.get(node.number)) is not None:
+            is_recent = self._loop.time() - received.at_s < RESTART_S_MAX
+            if NodeCondition.RESTARTING in received.report.conditions and is_recent:
+                return MemberAbsence(NodeCondition.RESTARTING, received.reason or why)
+            if NodeCondition.FAILED in received.report.conditions:
+                return MemberAbsence(NodeCondition.FAILED, received.reason)
+        if has_secret_mismatch:
+            return MemberAbsence(NodeCondition.SECRET_MISMATCH, why)
+        # A connected member that does not respond has stopped working a moment ago.
+        is_stalled = is_silent or self.connections.is_connected(node.number)
+        return MemberAbsence(
+            NodeCondition.STALLED if is_stalled else NodeCondition.UNREACHABLE, why
+        )
+
+    def note_links(self) -> None:
+        """Notice members that only other nodes reach, or none. Call this regularly."""
+        now = self._loop.time()
+        passed_s = min(now - self._looked_at, LOOK_S_MAX) if self._is_led(SYSTEM_SHARD) else 0.0
+        self._looked_at = now
+        self._unreachable_s = {
+            node.number: self._unreachable_s.get(node.number, -passed_s) + passed_s
+            for node in self.members.others()
+            if not self._is_reached(node.number)
+        }
+        self._cut_since = {
+            node.number: self._cut_since.get(node.number, now)
+            for node in self.members.others()
+            if not self.connections.is_connected(node.number) and self.reports.ways_to(node.number)
+        }
+
+    def unreachable_s(self) -> dict[int, float]:
+        """By member that no node reaches: for how long. Only time with a leader of the system group
+        counts, so a partition of this node or an outage of the cluster makes no member overdue."""
+        return self._unreachable_s
+
+    def compare(self) -> dict[NodeCondition, str]:
+        """The conditions of this node that only a comparison with the others shows, each with a
+        reason."""
+        found = {}
+        now = self._loop.time()
+        if cut := [node for node, since in self._cut_since.items() if now - since >= PARTITIONED_S]:
+            reasons = (
+                f"no connection to {self.members.node_name(node)}:"
+                f" {self.connections.absence(node).why}"
+                for node in cut
+            )
+            found[NodeCondition.PARTITIONED] = "; ".join(reasons)
+        if skew_ms := self.clock.skew_ms():
+            way = "ahead of" if skew_ms > 0 else "behind"
+            length = timedelta(seconds=round(abs(skew_ms) / 1000))
+            found[NodeCondition.CLOCK_SKEW] = f"its clock is {length} {way} the others"
+        if reason := self._machine_majority():
+            found[NodeCondition.MACHINE_MAJORITY] = reason
+        return found
+
+    def _machine_majority(self) -> str:
+        """The reason if this node is part of a majority on one machine; else empty."""
+        machine = self.connections.options.machine
+        if not machine:
+            return ""
+        here = {node.number for node in self.members.others() if node.machine == machine}
+        if not here:
+            return ""
+        here.add(self.members.number)
+        count = sum(
+            len(voters := replica.members.voters) >= TOLERANT_VOTERS_MIN
+            and replica.group.replica_id in voters
+            and is_fatal(sum(host_node(voter) in here for voter in voters), len(voters))
+            for replica in self.store.shards.all()
+        )
+        return f"{count} of its shards would stop without machine {machine}" if count else ""
+
+    def _is_reached(self, number: int) -> bool:
+        """Whether this node or another one has a connection to a member."""
+        return self.connections.is_connected(number) or bool(self.reports.ways_to(number))
+
+    def _has_lost_data(self, node: NodeRecord) -> bool:
+        """Whether a newer member has the name and the host of `node`."""
+        return any(
+            other.number > node.number
+            and other.name == node.name
+            and _host(other.peer) == _host(node.peer)
+            for other in self.members.all()
+        )
+
+    def count_unreachable(self) -> int:
+        """The number of members to which this node has no connection."""
+        return sum(not self.connections.is_connected(node.number) for node in self.members.others())
+
+    # --- shards -------------------------------------------------------------------------------
+
+    def count_leaderless(self) -> int | None:
+        """The number of shards of contexts that take no writes, because no majority of their voters
+        responds. None while this node starts or waits for a cluster, as it cannot know."""
+        if self.store.shards.closed_reason is not None:
+            return None
+        return sum(not self._is_led(shard) for shard in self._shards())
+
+    def _is_led(self, shard: int) -> bool:
+        leader = self.reports.find_leader(shard)
+        if leader != self.members.number:
+            return bool(leader) and self._is_reached(leader)
+        replica = self.store.shards.held(shard)
+        # A quiesced leader does not notice that the others are unreachable.
+        return (
+            replica is not None
+            and replica.leads
+            and 2 * self.count_reachable(replica) > len(replica.members.voters)
+        )
+
+    def count_under_replicated(self) -> int:
+        """The number of shards of contexts with fewer complete replicas on reachable nodes than
+        wanted."""
+        system = self.members.system_state()
+        staying = sum(not node.draining for node in self.members.all())
+        wanted = largest_odd(min(system.factor, staying)) if system is not None else 0
+        return sum(self._count_replicas(shard, wanted) < wanted for shard in self._shards())
+
+    def _shards(self) -> range:
+        return range(self.store.shards.count)
+
+    def _count_replicas(self, shard: int, wanted: int) -> int:
+        replica = self.store.shards.held(shard)
+        if replica is not None and replica.leads:
+            return self.count_reachable(replica)
+        return self._reported_replicas.get(shard, wanted)
+
+    def count_reachable(self, leader: Replica) -> int:
+        """The number of complete replicas on reachable nodes, of a shard that this node leads."""
+        voters = leader.members.voters
+        reached = {
+            voter
+            for voter in voters
+            if voter == leader.group.replica_id or self.connections.is_connected(host_node(voter))
+        }
+        if leader.is_quiesced:
+            return len(reached)  # all members have all entries then
+        status = leader.group.status()
+        late = {
+            one.replica_id
+            for one in status.progress
+            if one.replica_id != status.replica_id
+            and one.match_index + CAUGHT_UP_ENTRIES < status.last_index
+        }
+        return len(reached - late)
+
+
+def _host(address: str) -> str:
+    return address.rpartition(":")[0]

@@ -1,0 +1,77 @@
+"""Work on a long window, done in a thread on a copy of the state machine (S1).
+
+The copy is what a restart would read from the database, so it gives the same results as the
+original (W5). Replicas therefore need not agree on which commands they apply in this way.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from context_node.cluster.replication.command_needs import (
+    found_for,
+    load_context,
+    without_references,
+)
+from context_node.state.apply.machine import Machine
+from context_node.state.shard.commands import Command
+from context_node.state.shard.context import Context
+from context_node.state.shard.shard_state import CommandOutcome
+from context_node.state.window.items import Item
+from context_node.storage.databases.rows import read_machine
+from context_node.storage.databases.state_store import StateStore
+
+Result = TypeVar("Result")
+
+
+class MachineCopy(NamedTuple):
+    """A state machine that no other code uses, with at most one context, and its database."""
+
+    machine: Machine
+    store: StateStore
+
+    def apply(self, index: int, command: Command) -> CommandOutcome:
+        """Apply a command for that context. Afterwards the machine needs `store` no more."""
+        machine, context_of = self.machine, self.machine.contexts.get
+        command = without_references(command, context_of, self.store)
+        outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))
+        for context in machine.contexts.values():
+            context.window.items  # noqa: B018 - it loads them
+            context.record()  # It caches what the next flush needs.
+        return outcome
+
+
+def items_in_memory(context: Context | None) -> list[Item] | None:
+    """The items of a window, unless some would have to be read."""
+    if context is None or context.window.unloaded.unread_count:
+        return None
+    return context.window.items_from(0)
+
+
+def work_on_copy(
+    store: StateStore,
+    context_id: str,
+    items: Sequence[Item] | None,
+    job: Callable[[MachineCopy], Result],
+) -> Result:
+    """The result of a job, in any thread. The store has all changes, and gets no flush during the
+    call. `items` are the context's `items_in_memory`. Raises `StorageError`."""
+    with store.reader() as reader:
+        machine = read_machine(reader.applied(), reader.policies())
+        context = load_context(context_id, machine, reader, lambda at: partial(reader.messages, at))
+        if context is not None and items is not None:
+            context.window.unloaded = context.window.unloaded.with_first(items)
+        return job(MachineCopy(machine, reader))
+
+
+def adopt(machine: Machine, copy: Machine) -> None:
+    """Give a machine the state of its copy. Nothing has changed the machine since the copy was
+    made. Its contexts remain the same objects, because requests may hold them."""
+    contexts = machine.contexts
+    for context_id, new in copy.contexts.items():
+        kept = contexts.setdefault(context_id, new)
+        for name in Context.__slots__:
+            setattr(kept, name, getattr(new, name))
+        if context_id in copy.changes.contexts:
+            copy.changes.touch(kept)
+    vars(machine).update(vars(copy), contexts=contexts)

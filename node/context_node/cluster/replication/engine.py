@@ -1,0 +1,600 @@
+"""The main loop of a node's Raft groups, and the commits of their shared log.
+
+Each turn drains the groups that have work: it writes their records to the log, sends their messages
+to other nodes, and applies committed entries and completes their writes. The order is essential:
+the rules P1 to P14 (docs/internals/rules.md). A group learns that its record is durable only after
+the sync of the commit that contains it (P12), and only then may entries be committed, applied and
+acknowledged. After a failed commit nothing is written or acknowledged (P10).
+
+`LogWriter` writes the records of all replicas: one commit at a time, with one fsync each. While a
+batch is being synced, the next one gathers, so that one fsync serves all shards. Other changes of
+the log join the next commit. Jobs run between two commits.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from context_node.cluster.replication.leadership_log import Leaderships
+from context_node.cluster.replication.quiescence import (
+    QuiesceNotice,
+    agrees,
+    led_by,
+    quiesce_notice,
+)
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import host_node
+from context_node.raft import BadMessage, MessageKind, OutgoingMessage, Ready, Role, peek_message
+from context_node.state.api.errors import Unavailable
+from context_node.storage.disk import DiskWatch, Worker, settle
+from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
+from context_node.storage.log.log_store import LogStore
+from context_node.storage.log.records import ShardRecord
+
+ShardMessage = tuple[int, bytes]
+"""(shard, packed Raft message) between two nodes. A plain tuple, because every append has some."""
+
+GATHER_S = 0.005
+"""Maximum time that a batch waits for more records."""
+
+QUIET_TURNS = 3
+"""Number of turns of the event loop without a new record after which a batch is closed. Clients
+often send their next request right after a response, and it takes about this many turns from the
+socket to the batch. A single writer loses microseconds, and many writers share each fsync.
+PostgreSQL's `commit_delay` is similar, but sleeps."""
+
+JOINING_TURNS = 5
+"""Number of further turns for a command that joins the batch: it still has to be made."""
+
+
+class Engine:
+    """Drives the replicas of a node.
+
+    - `boot`: unique to this start.
+    - `on_failure`: called once, when the log cannot be written. The engine does nothing after that.
+    - `send`: sends Raft messages, each with its shard, to a node.
+    - `on_snapshot`: called when a leader wants to replace a replica's state.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        log: LogStore,
+        *,
+        boot: bytes,
+        worker: Worker,
+        on_failure: Callable[[BaseException], None],
+        send: Callable[[int, list[ShardMessage]], None] = lambda _node, _messages: None,
+        on_snapshot: Callable[[Replica, Ready], None] = lambda _replica, _ready: None,
+        slow_disk_s: float = 0.0,
+    ) -> None:
+        self.replicas: dict[int, Replica] = {}
+        self.applied = 0
+        """Log entries applied since the start."""
+        self.leaderships = Leaderships()
+        self.writer = LogWriter(
+            loop,
+            log,
+            worker,
+            slow_disk_s=slow_disk_s,
+            on_durable=self._records_durable,
+            on_failure=self.fail,
+        )
+        self._loop = loop
+        self.log = log
+        self._boot = boot
+        self._on_failure = on_failure
+        self._queue: dict[Replica, None] = {}
+        """Replicas whose group has work, in the order in which they are drained."""
+        self._is_turn_due = False
+        self._send = send
+        self._on_snapshot = on_snapshot
+        self.has_new_leader = False
+        """Set when a replica of this node has become a leader. The reader clears it."""
+        self._outbox: dict[int, list[ShardMessage]] = {}
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The reason why the log cannot be written; None while it can."""
+        return self.writer.failure
+
+    @property
+    def is_failed(self) -> bool:
+        """Whether the log cannot be written."""
+        return self.writer.failure is not None
+
+    @property
+    def disk(self) -> DiskWatch:
+        """The speed of the log's disk."""
+        return self.writer.disk
+
+    def add(self, replica: Replica) -> None:
+        """Start driving a replica."""
+        self.replicas[replica.shard] = replica
+        self.queue(replica)
+
+    def remove(self, replica: Replica, reason: str) -> None:
+        """Stop driving a replica and drop its gathered records. Its pending requests are refused
+        with `reason`."""
+        replica.fail(reason)
+        self.leaderships.forget(replica)
+        self.writer.forget(replica)
+
+    def queue(self, replica: Replica) -> None:
+        """Drain a replica's group at the end of this turn of the event loop."""
+        replica.is_quiesced = False
+        if replica not in self._queue:
+            self._queue[replica] = None
+            if not self._is_turn_due:
+                self._is_turn_due = True
+                self._loop.call_soon(self._turn)
+
+    def _turn(self) -> None:
+        self._is_turn_due = False
+        for replica in tuple(self._queue):
+            # Removed first: work that arrives while the group is drained belongs to the next turn.
+            del self._queue[replica]
+            self._drain(replica)
+        self._post()
+        self.writer.commit()
+
+    def tick(self) -> dict[int, list[QuiesceNotice]]:
+        """Advance all active groups by one tick. A sole member that leads and has no pending
+        requests needs no ticks.
+
+        Groups that are led here and have nothing to do are quiesced instead. Returns the messages
+        about that for their members, by node.
+        """
+        notices: dict[int, list[QuiesceNotice]] = {}
+        for replica in list(self.replicas.values()):
+            if replica.is_quiesced or (
+                not replica.has_peers and replica.leads and not replica.has_requests
+            ):
+                continue
+            try:
+                if replica in self._queue or (notice := quiesce_notice(replica)) is None:
+                    replica.tick()
+                    continue
+                replica.is_quiesced = True
+                for member in replica.members.members - {notice.leader}:
+                    notices.setdefault(host_node(member), []).append(notice)
+            except Exception as error:
+                replica.stop(error)
+        return notices
+
+    def quiesce(self, node: int, notices: Iterable[QuiesceNotice]) -> list[int]:
+        """A node reports that groups that it leads are quiesced. Their replicas here apply what is
+        committed. Returns the shards whose replica has a different state and stays awake."""
+        awake = []
+        for notice in notices:
+            replica = self.replicas.get(notice.shard)
+            if replica and host_node(notice.leader) == node and self._confirm(replica, notice):
+                replica.is_quiesced = True
+            else:
+                awake.append(notice.shard)
+        self._post()
+        self.writer.commit()
+        return awake
+
+    def _confirm(self, replica: Replica, notice: QuiesceNotice) -> bool:
+        if replica.failure is not None or replica.is_installing:
+            return False
+        with suppress(Unavailable), replica.guarding():
+            if replica.group.confirm(notice.leader, notice.term, notice.commit):
+                self._drain(replica)
+                if replica.deferred:
+                    replica.is_batch_due = True
+                    self._drain(replica)
+                return agrees(replica, notice)
+        return False
+
+    def wake(self, shards: Iterable[int]) -> None:
+        """Resume the ticks of these groups. Their leaders send heartbeats for a while."""
+        for shard in shards:
+            if (replica := self.replicas.get(shard)) is not None:
+                replica.is_quiesced = False
+                replica.awake_until = replica.ticks + replica.election_ticks
+
+    def wake_led_by(self, node: int, silent_ticks: int = 0) -> None:
+        """Wake the groups led by a node that has become silent. They elect a new leader as soon as
+        if they had been awake."""
+        for replica in led_by(self.replicas.values(), node):
+            replica.is_quiesced = False
+            with suppress(Unavailable), replica.guarding():
+                replica.group.note_silence(silent_ticks)
+
+    def receive(self, node: int, messages: Iterable[ShardMessage]) -> None:
+        """Process Raft messages of an authenticated node, each with its shard. Messages for
+        replicas that are not here, or in the name of another node's replicas, are dropped (P11)."""
+        for shard, message in messages:
+            replica = self.replicas.get(shard)
+            if replica is None or replica.failure is not None or replica.is_installing:
+                continue
+            try:
+                kind, sender, to, _term = peek_message(message)
+                if replica.is_quiesced and kind == MessageKind.HEARTBEAT_RESPONSE:
+                    continue  # a late response from before quiescing
+                if (
+                    host_node(sender) == node
+                    and to == replica.group.replica_id
+                    and replica.group.step(message)
+                ):
+                    self.queue(replica)
+            except BadMessage as error:
+                self._loop.call_exception_handler(
+                    {
+                        "message": f"a peer sent an invalid message for shard {shard}",
+                        "exception": error,
+                    }
+                )
+            except Exception as error:
+                replica.stop(error)
+
+    def hand_over(self, replica: Replica, to: int) -> bool:
+        """Transfer the leadership of a group that is led here to the member `to`. Returns False if
+        that is not a voter, is already taking over, or if the replica has just stopped."""
+        with suppress(Unavailable), replica.guarding():
+            if replica.group.transfer_leader(to):
+                self.leaderships.hands_over(replica, to)
+                self.queue(replica)
+                return True
+        return False
+
+    def lost(self, node: int) -> None:
+        """Messages to this node were lost. Leaders probe its replicas before they stream entries
+        again."""
+        for replica in self.replicas.values():
+            if replica.has_peers and replica.leads:
+                try:
+                    for member in replica.members.members:
+                        if host_node(member) == node:
+                            replica.group.report_unreachable(member)
+                except Exception as error:
+                    replica.stop(error)
+
+    def _post(self) -> None:
+        """Send the messages of this turn, in one batch for each node."""
+        if self._outbox:
+            outbox, self._outbox = self._outbox, {}
+            for node, messages in outbox.items():
+                self._send(node, messages)
+
+    def _address(self, shard: int, messages: list[OutgoingMessage]) -> None:
+        for to, message in messages:
+            self._outbox.setdefault(host_node(to), []).append((shard, message))
+
+    def _drain(self, replica: Replica, persisted: int | None = None) -> None:
+        """Process all work of one group. `persisted`: the newest Ready whose record has become
+        durable. A defect stops only this replica."""
+        if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
+            return
+        group = replica.group
+        try:
+            if persisted is not None:
+                group.persisted(persisted)
+                self._address(replica.shard, replica.held.release(persisted))
+            if replica.deferred:
+                replica.apply((), self._loop.time())
+            replica.reads.ask(self._boot, replica.ticks)
+            awaits_commits = replica.has_peers and replica.awaits_commits
+            while (ready := group.ready(awaits_commits)) is not None:
+                if ready.soft_state is not None:
+                    self._take_role(replica, *ready.soft_state)
+                if replica.has_peers and not self._send_messages(replica, ready):
+                    return
+                if ready.log_record:
+                    self.writer.gather(replica, ready.number, ready.log_record)
+                    replica.held.note_record(ready.number)
+                if ready.committed:
+                    replica.apply(ready.committed, self._loop.time())
+                    self.applied += len(ready.committed)
+                if ready.read_states:
+                    replica.reads.serve(ready.read_states, replica.applied_index)
+        except StorageError as error:
+            self.fail(error)
+        except Exception as error:
+            replica.stop(error)
+
+    def _take_role(self, replica: Replica, leader: int, role: int) -> None:
+        self.leaderships.note(replica, leader, role)
+        replica.note_role(role)
+        self.has_new_leader |= role == Role.LEADER
+
+    def _send_messages(self, replica: Replica, ready: Ready) -> bool:
+        """Send the messages of a Ready. Returns False if the Ready replaces the replica's state:
+        the rest of it must not be used then."""
+        if ready.snapshot is not None:
+            replica.expect_snapshot()
+            self._on_snapshot(replica, ready)
+            return False
+        if targets := ready.snapshot_targets:
+            replica.announced.note([to for to, _index in targets], replica.ticks)
+        self._address(replica.shard, ready.messages)
+        if after := ready.messages_after_persist:
+            record = ready.number if ready.log_record else 0
+            self._address(
+                replica.shard, replica.held.hold(after, record, replica.group.persisted_number)
+            )
+        return True
+
+    def _records_durable(self, promises: list[tuple[Replica, int]]) -> None:
+        """Report durable records to their groups; apply the entries that this
+        commits."""
+        for replica, number in promises:
+            self._drain(replica, number)
+        self._post()
+        self.writer.commit()
+
+    # --- the log ------------------------------------------------------------------------------
+
+    def with_log(self, change: Callable[[LogStore], None]) -> None:
+        """Add a change to the next commit of the log; see `LogWriter.change`."""
+        self.writer.change(change)
+
+    async def log_job(self, job: Callable[[LogStore], Any]) -> None:
+        """Run a job after all earlier changes of the log are durable; see `LogWriter.run`. An empty
+        job only waits for them."""
+        await self.writer.run(job)
+
+    async def settled(self) -> None:
+        """Wait until no group has work and the log writer is idle."""
+        while not self.is_failed and (self._queue or not self.writer.is_idle):
+            await self.writer.next_idle()
+
+    def fail(self, error: BaseException) -> None:
+        """The log cannot be written: refuse all requests from now on (P10). On a full disk, applied
+        state can still be read. A corrupt state database stops only its replica."""
+        if self.is_failed:
+            return
+        if isinstance(error, StorageCorrupt) and error.path != self.log.path:
+            for replica in self.replicas.values():
+                if replica.store.path == error.path:
+                    replica.fail(error.message)
+            return
+        self.writer.stop(error)
+        for replica in self.replicas.values():
+            if isinstance(error, DiskFull):
+                replica.refuse_writes("The disk is full; writes are refused until there is space.")
+            else:
+                replica.fail("The disk failed; this node stopped.")
+        self._on_failure(error)
+
+    def close(self) -> None:
+        """End the worker after its current work. The caller flushes the replicas first, if
+        possible."""
+        self.writer.close()
+
+
+class LogWriter:
+    """`on_durable` receives the replicas whose records were synced, each with the number of the
+    Ready that contained the record. `on_failure` is called when the log cannot be written."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        log: LogStore,
+        worker: Worker,
+        *,
+        slow_disk_s: float,
+        on_durable: Callable[[list[tuple[Replica, int]]], None],
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        self.failure: BaseException | None = None
+        """Set by `stop` and never cleared."""
+        self.disk = DiskWatch(slow_disk_s)
+        self.commits = 0
+        self.records = 0
+        self.record_bytes = 0
+        self.checkpoints = 0
+        self._loop = loop
+        self._log = log
+        self._worker = worker
+        self._on_durable = on_durable
+        self._on_failure = on_failure
+        self._gathered: list[ShardRecord] = []
+        self._promises: list[tuple[Replica, int]] = []
+        """The arguments for `on_durable` that belong to the gathered records."""
+        self._has_changes = False
+        """Whether the log's open transaction contains a change other than a batch."""
+        self._jobs: list[tuple[Callable[[], Any], Callable[[BaseException | None], None]]] = []
+        self._is_busy = False
+        """Whether a commit is being synced or a job runs. Nothing else may use the log then."""
+        self._is_syncing = False
+        self._is_checkpoint_due = False
+        self._is_closed = False
+        self._is_closing_batch = False
+        self._records_seen = 0
+        self._quiet_turns = 0
+        self._opened_at = 0.0
+        self._joining: deque[asyncio.Future[None]] = deque()
+        """Calls of `next_batch`."""
+        self._idle: asyncio.Event = asyncio.Event()
+        self._idle.set()
+
+    # --- batches ------------------------------------------------------------------------------
+
+    def gather(self, replica: Replica, number: int, record: bytes) -> None:
+        """Add the record of Ready `number` to the next batch. `commit` writes it."""
+        self._gathered.append((replica.shard, record))
+        self._promises.append((replica, number))
+
+    def forget(self, replica: Replica) -> None:
+        """Drop the gathered records of a removed replica."""
+        self._gathered = [
+            (shard, record) for shard, record in self._gathered if shard != replica.shard
+        ]
+        self._promises = [
+            (other, number) for other, number in self._promises if other is not replica
+        ]
+
+    def commit(self) -> None:
+        """Commit the gathered records soon. While the log is busy, they wait for the next
+        commit."""
+        if self._is_busy or self.failure is not None or self._is_closed:
+            return
+        if self._jobs and not self._has_changes:
+            self._run_job()
+            return
+        if not self._gathered and not self._has_changes:
+            self._idle.set()
+            return
+        if not self._is_closing_batch:
+            self._is_closing_batch = True
+            self._records_seen, self._quiet_turns, self._opened_at = (
+                len(self._gathered),
+                -JOINING_TURNS if self._lets_one_join() else 0,
+                self._loop.time(),
+            )
+            self._loop.call_soon(self._close_batch)
+
+    def _close_batch(self) -> None:
+        """Write the batch, unless recent turns brought records and the batch is younger than
+        `GATHER_S`."""
+        records = len(self._gathered)
+        self._quiet_turns = 0 if records > self._records_seen else self._quiet_turns + 1
+        self._records_seen = records
+        if self._quiet_turns < QUIET_TURNS and self._loop.time() - self._opened_at < GATHER_S:
+            self._loop.call_soon(self._close_batch)
+            return
+        self._is_closing_batch = False
+        if self._is_busy or self.failure is not None or self._is_closed:
+            return  # A job has taken the log. Its end commits the batch.
+        if self._gathered or self._has_changes:
+            self._write()
+
+    def _write(self) -> None:
+        batch, self._gathered = self._gathered, []
+        promises, self._promises = self._promises, []
+        try:
+            if batch:
+                self._log.append(batch)
+            self._has_changes = False
+            self.disk.begin(self._loop.time())
+            file = self._log.seal()
+        except (StorageError, ValueError) as error:
+            self._on_failure(error)
+            return
+        self.commits += 1
+        self.records += len(batch)
+        self.record_bytes += sum([len(record) for _, record in batch])
+        self._is_busy = self._is_syncing = True
+        self._idle.clear()
+        try:
+            self._worker.sync(file, lambda _none, error: self._synced(promises, error))
+        except (OSError, RuntimeError) as error:
+            self._synced(promises, error)
+
+    def _synced(self, promises: list[tuple[Replica, int]], error: BaseException | None) -> None:
+        """The next commit starts before the replicas process this one, so that the disk does not
+        wait."""
+        if not self._is_syncing:
+            return  # `close` has already reported an unknown outcome to the log.
+        self.disk.end(self._loop.time())
+        self._is_busy = self._is_syncing = False
+        try:
+            self._log.synced(error)
+        except StorageError as failure:
+            self._on_failure(failure)
+            return
+        if self._log.wants_checkpoint and not self._is_checkpoint_due:
+            # Before other jobs: under load there is always one, and the WAL would keep growing.
+            self._is_checkpoint_due = True
+            self._jobs.insert(0, (self._log.checkpoint, self._checkpointed))
+        self.commit()
+        self._on_durable(promises)
+
+    def _checkpointed(self, error: BaseException | None) -> None:
+        self._is_checkpoint_due = False
+        self.checkpoints += error is None
+
+    async def next_batch(self, timeout_s: float) -> None:
+        """Wait until other requests open a batch, at most `timeout_s`. A command proposed at once
+        joins that batch, so it needs no fsync of its own and delays no other request by one. Each
+        batch serves one caller."""
+        opened: asyncio.Future[None] = self._loop.create_future()
+        self._joining.append(opened)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await opened
+
+    def _lets_one_join(self) -> bool:
+        while self._joining:
+            opened = self._joining.popleft()
+            if not opened.done():
+                opened.set_result(None)
+                return True
+        return False
+
+    # --- other changes, and jobs --------------------------------------------------------------
+
+    def change(self, change: Callable[[LogStore], None]) -> None:
+        """Add a change to the next commit, now or as soon as the log is free."""
+        if self.failure is not None:
+            return
+        if self._is_busy:
+            self._jobs.append((lambda: None, lambda _error: self.change(change)))
+            return
+        try:
+            change(self._log)
+        except StorageError as error:
+            self._on_failure(error)
+            return
+        self._has_changes = True
+        self.commit()
+
+    async def run(self, job: Callable[[LogStore], Any]) -> None:
+        """Run a job on the log in the worker, between two commits. Raises the job's error."""
+        if self.failure is not None:
+            return
+        finished: asyncio.Future[None] = self._loop.create_future()
+        self._jobs.append((lambda: job(self._log), partial(settle, finished, None)))
+        self.commit()
+        await finished
+
+    def _run_job(self) -> None:
+        job, done = self._jobs.pop(0)
+        self._is_busy = True
+        self._idle.clear()
+        self._worker.submit(job, lambda _result, error: self._job_done(done, error))
+
+    def _job_done(
+        self, done: Callable[[BaseException | None], None], error: BaseException | None
+    ) -> None:
+        self._is_busy = False
+        if error is not None and isinstance(error, StorageError):
+            self._on_failure(error)
+        done(error)
+        self.commit()
+
+    # --- life ---------------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is gathered, being written or running."""
+        return not (self._gathered or self._is_busy or self._is_closing_batch or self._has_changes)
+
+    async def next_idle(self) -> None:
+        """Wait until `commit` next finds nothing to do, or until the writer stops."""
+        self._idle.clear()
+        await self._idle.wait()
+
+    def stop(self, error: BaseException) -> None:
+        """Write nothing from now on. Waiting jobs end with `error`."""
+        self.failure = error
+        jobs, self._jobs = self._jobs, []
+        for _, done in jobs:
+            done(error)
+        self._idle.set()
+
+    def close(self) -> None:
+        """End the worker after its current work. Gathered records are not written."""
+        self._is_closed = True
+        self._worker.close()
+        if self._is_syncing:
+            self._is_syncing = False
+            with suppress(StorageError):
+                # The sync has ended, but its outcome will not arrive.
+                self._log.synced(OSError("the node was closed during the sync"))

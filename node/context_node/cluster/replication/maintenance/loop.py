@@ -1,0 +1,342 @@
+"""The background loop that keeps memory, log and databases bounded.
+
+Each round flushes applied changes to the state databases, checkpoints the databases so that the
+state is fsynced, truncates the log below that state, unloads unused contexts, removes the bytes of
+purged contexts, and gives free pages back to the file system.
+
+Invariant: a log is truncated only below an index that the state database has fsynced (P7).
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from context_node.base.config.settings import MaintenanceLimits
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.maintenance.context_cache import ContextCache
+from context_node.cluster.replication.maintenance.schedules import (
+    CheckpointSchedule,
+    FlushSchedule,
+    truncate_log,
+    truncation_index,
+    wal_limit,
+    would_shrink,
+)
+from context_node.cluster.replication.maintenance.vacuum import Vacuum
+from context_node.cluster.replication.replica import Replica
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.storage.databases.state_store import STEP_BYTES
+from context_node.storage.disk import DiskSpace, Worker
+from context_node.storage.errors import StorageError
+
+MARK_SYNC_S = 0.5
+"""Minimum time between two syncs of the log's commit mark. After a power cut, damage to later
+commits looks like a torn write."""
+
+SPARE_SHARE = 1 / 32
+"""Share of a database that may be free pages, unless space is low. New rows use them again."""
+
+SMALL_BYTES = 64 << 10
+"""Neither a shrink nor a checkpoint is worth less than this."""
+
+LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
+"""Size of a flush after which the round pauses, as after purges, and the length of that pause."""
+
+INDEXED_BYTES = 512 << 10
+"""Size of the messages that one round adds to a search index that was off."""
+
+UPLOAD_INTERVALS = 0.2
+"""Intervals between two rounds while files arrive. Many small flushes delay other writes less than
+a few large ones."""
+
+IDLE_INTERVALS = 5
+"""Intervals between two rounds of an idle node. Waking up costs it more than the round."""
+
+
+class Maintenance:
+    """The maintenance of one node. `on_error` is called if a state database fails. `phase`: see
+    `CheckpointSchedule`."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        limits: MaintenanceLimits,
+        worker: Worker,
+        loop: asyncio.AbstractEventLoop,
+        on_error: Callable[[StorageError], None],
+        space: DiskSpace,
+        phase: float = 0.0,
+    ) -> None:
+        self.checkpoints = 0
+        self.flushes = 0
+        self.dirty_bytes = 0
+        self.cache = ContextCache(engine.replicas, limits.hot_bytes_max)
+        forget_log = partial(self.checkpoint, keeps_for_others=False)
+        self.vacuum = Vacuum(
+            engine, worker, loop, forget_log, limits.vacuum_delay_s, self._step_bytes
+        )
+        self._space = space
+        self._engine = engine
+        self._limits = limits
+        self._worker = worker
+        self._loop = loop
+        self._on_error = on_error
+        self._flush_schedule = FlushSchedule(limits.dirty_age_s_max, limits.flush_bytes)
+        self._checkpoint_schedule = CheckpointSchedule(phase)
+        self._mark_synced_at = loop.time()
+        self._has_uploads = False
+        self._has_changes = False
+        self._is_idle = False
+        self._progress_seen = (0, 0, 0, 0)
+
+    async def run(self) -> None:
+        """Run rounds until cancelled."""
+        while True:
+            is_idle = self._is_idle and not self.vacuum.is_under_way
+            intervals = IDLE_INTERVALS if is_idle else UPLOAD_INTERVALS if self._has_uploads else 1
+            await asyncio.sleep(self._limits.interval_s * intervals)
+            try:
+                await self.round()
+            except StorageError as error:
+                self._on_error(error)
+
+    async def round(self) -> None:
+        """Check every shard once and do the work that is due. Other tasks run between two
+        shards."""
+        progress = self._progress()
+        # On a node with many idle shards, checking each of them would be the largest cost.
+        self._is_idle = progress == self._progress_seen and not self._has_changes
+        if not self._is_idle:
+            self._progress_seen = progress
+            await self._flush_due()
+            await self._checkpoint_due()
+            await self._truncate_due()
+        await self._sweep_files()
+        await self._shrink()
+        await self._fill_index()
+        self.cache.shrink()
+        await self.vacuum.step()
+        await self._sync_mark()
+
+    async def _sweep_files(self) -> None:
+        """Delete unused contents of files. Ends with the first shard that has some."""
+        due = [one for one in self._engine.replicas.values() if one.store.has_files_to_sweep]
+        due = [one for one in due if one.is_healthy and not one.storing.locked()]
+        for replica in due:
+            written = 0
+            async with replica.storing:
+                if replica.failure is None:
+                    job = partial(replica.store.sweep_files, self._step_bytes())
+                    written = await self._worker.run(job)
+            if written >= CHUNK_BYTES:
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
+
+    async def _shrink(self) -> None:
+        """Go on with the first database that has many free pages."""
+        share = 0 if self._space.is_low else SPARE_SHARE
+        for replica in self._engine.replicas.values():
+            store = replica.store
+            is_due = store.spare_bytes >= max(SMALL_BYTES, share * store.file_bytes)
+            if is_due and replica.is_healthy and not replica.storing.locked():
+                async with replica.storing:
+                    await self._worker.run(partial(store.shrink, self._step_bytes()))
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
+
+    def _step_bytes(self) -> int:
+        """How much to delete or to move at once."""
+        return self._fitting(STEP_BYTES, wals=1)
+
+    def _fitting(self, size_bytes: int, wals: int) -> int:
+        """A limit for so many WALs, lowered until they take at most a quarter of the free space."""
+        if (found := self._space.found) is None:
+            return size_bytes
+        return min(size_bytes, max(SMALL_BYTES, found.free_bytes // (4 * max(1, wals))))
+
+    async def _fill_index(self) -> None:
+        """Go on with the first search index that lacks messages."""
+        for replica in self._engine.replicas.values():
+            if replica.store.is_index_due and replica.is_healthy and not replica.room.is_full:
+                async with replica.storing:
+                    if replica.failure is None:
+                        await self._worker.run(partial(replica.store.fill_index, INDEXED_BYTES))
+                self._is_idle = False
+                await self.make_durable(replica)
+                return
+
+    async def _sync_mark(self) -> None:
+        log, now = self._engine.log, self._loop.time()
+        if not log.is_mark_synced and now - self._mark_synced_at >= MARK_SYNC_S:
+            self._mark_synced_at = now
+            await self._worker.run(log.sync_mark)
+
+    def _progress(self) -> tuple[int, int, int, int]:
+        """Sums over all replicas that change whenever a round may have work."""
+        applied = stored = durable = last = 0
+        self._has_changes = self._has_uploads = False
+        for replica in self._engine.replicas.values():
+            applied += replica.applied_index
+            stored += replica.stored_index
+            durable += replica.durable_index
+            if replica.failure is not None or replica.group.poisoned:
+                continue  # It is no longer stored.
+            last += replica.group.last_index
+            self._has_uploads |= bool(replica.machine.uploads)
+            self._has_changes |= (
+                replica.stored_index < replica.applied_index
+                or replica.durable_index < replica.members_index
+            )
+        return applied, stored, durable, last
+
+    async def _flush_due(self) -> None:
+        now = self._loop.time()
+        replicas = list(self._engine.replicas.values())
+        waiting = [
+            one
+            for one in replicas
+            if one.failure is None and one.has_changes and not one.storing.locked()
+        ]
+        sizes = [one.machine.changes.pending_bytes for one in waiting]
+        self.dirty_bytes = sum(sizes)
+        since = [now if one.dirty_since is None else one.dirty_since for one in waiting]
+        due = self._flush_schedule.due(list(zip(since, sizes, strict=True)), now)
+        due += [
+            position
+            for position, one in enumerate(waiting)
+            if one.machine.changes.files.chunks and position not in due
+        ]
+        limits = self._limits
+        if (
+            sum(one.machine.changes.pending_bytes for one in replicas) > limits.dirty_bytes_max
+            # A rewrite has few new rows, but its window stays whole until it is stored.
+            or self.cache.bytes > limits.hot_bytes_max + limits.flush_bytes
+        ):
+            due = list(range(len(waiting)))
+        for position in due:
+            replica = waiting[position]
+            # Checked again, because other tasks have run in between.
+            if replica.failure is None and not replica.storing.locked():
+                self.dirty_bytes -= sizes[position]
+                await self.flush(replica)
+                self._watch_log()
+
+    async def flush(self, replica: Replica) -> None:
+        """Write a replica's changes to its database, unless it has stopped."""
+        async with replica.storing:
+            await replica.prepare_flush(self._watch_log)  # Writes go on between the slices.
+            changes = replica.machine.changes
+            is_long = changes.pending_bytes > LONG_FLUSH_BYTES or bool(changes.purged)
+            if replica.failure is None and replica.has_changes:
+                self.flushes += 1
+                replica.flush()
+        # A flush blocks the event loop, so let requests run before the next one. A request takes
+        # several turns, so after a long flush they get some time.
+        await asyncio.sleep(PAUSE_S if is_long else 0)
+
+    async def _checkpoint_due(self) -> None:
+        waiting = {
+            shard: one.store.wal_bytes
+            for shard, one in self._engine.replicas.items()
+            if one.failure is None
+        }
+        for shard in self._checkpoint_schedule.due(waiting, self._wal_limit()):
+            replica = self._engine.replicas.get(shard)
+            if replica is not None and replica.failure is None:
+                await self.make_durable(replica)
+
+    def _wal_limit(self) -> int:
+        sizes = [one.store.file_bytes for one in self._engine.replicas.values()]
+        return self._fitting(wal_limit(sizes, self._limits.wal_bytes_max), len(sizes))
+
+    async def _truncate_due(self) -> None:
+        limits = self._limits
+        replicas = [
+            replica for replica in self._engine.replicas.values() if replica.failure is None
+        ]
+        sizes = sorted(
+            ((replica.group.log_bytes, replica.shard, replica) for replica in replicas),
+            reverse=True,
+        )
+        total = self._watch_log()
+        for size, _, replica in sizes:
+            if replica.failure is not None:
+                continue  # It failed during the checkpoint of another replica.
+            kept_max = self._kept_max(total)
+            is_long = size > limits.shard_log_bytes_max and would_shrink(
+                replica, kept_max, replica.applied_index
+            )
+            has_new_members = replica.durable_index < replica.members_index
+            if is_long or total > limits.node_log_bytes_max or has_new_members:
+                if has_new_members or not would_shrink(replica, kept_max, replica.durable_index):
+                    await self.checkpoint(replica)
+                else:
+                    self._truncate(replica, keeps_for_others=True)
+                total = self._watch_log()
+
+    def _watch_log(self) -> int:
+        """Return the size of all logs in memory. At twice the limit the disk is too slow, and
+        writes are refused (S2). Changes that are overdue for a flush count too."""
+        replicas, limits = self._engine.replicas.values(), self._limits
+        total = sum(replica.log_bytes for replica in replicas)
+        pending = sum(one.machine.changes.pending_bytes for one in replicas if one.failure is None)
+        is_behind = total + max(0, pending - limits.dirty_bytes_max) > 2 * limits.node_log_bytes_max
+        for replica in replicas:
+            replica.note_backlog(is_behind)
+        return total
+
+    async def checkpoint(self, replica: Replica, *, keeps_for_others: bool = True) -> bool:
+        """Make a replica's state durable and truncate the log below it, except for entries that
+        other members need. Returns whether the checkpoint was complete."""
+        await self.flush(replica)
+        if not await self.make_durable(replica):
+            return False
+        if replica.failure is None:
+            self._truncate(replica, keeps_for_others)
+        return True
+
+    async def make_durable(self, replica: Replica) -> bool:
+        """Checkpoint a replica's database. Returns whether that was complete."""
+        async with replica.storing:
+            if replica.failure is not None:
+                return False
+            stored = (replica.stored_index, replica.stored_term)
+            is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))
+        self.checkpoints += 1
+        if is_done:
+            replica.note_durable(*stored)
+        return bool(is_done)
+
+    def _truncate(self, replica: Replica, keeps_for_others: bool) -> None:
+        with suppress(Unavailable), replica.guarding():
+            index, term = replica.durable_index, replica.durable_term
+            total = sum(one.log_bytes for one in self._engine.replicas.values())
+            if (
+                keeps_for_others
+                and (kept := truncation_index(replica, self._kept_max(total), index)) < index
+            ):
+                known = replica.group.term_at(kept)
+                if known is None:
+                    return
+                index, term = kept, known
+            self._engine.with_log(lambda log: truncate_log(log, replica, index, term))
+            replica.group.compact(index)
+
+    def _kept_max(self, total: int) -> int:
+        """Maximum size of the log that a replica keeps for members that are behind. `total`: size
+        of all replicas' logs.
+
+        A member that has just received a snapshot needs every later entry, or it would need
+        snapshots forever. But these entries must not fill the log until writes are refused.
+        """
+        limits = self._limits
+        if total <= limits.node_log_bytes_max * 3 // 4:
+            return limits.node_log_bytes_max // 2
+        return min(
+            limits.shard_log_bytes_max,
+            limits.node_log_bytes_max // max(1, len(self._engine.replicas)),
+        )

@@ -1,0 +1,92 @@
+"""Reads all data of a node in the background, so that corruption is found while the other replicas
+are still healthy.
+
+Most history is never read again. Without a scrub, its damage would show only when the replica has
+become the last copy (Schwarz et al., "Disk Scrubbing in Large Archival Storage Systems", 2004).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from context_node.base.config.settings import ScrubOptions
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.replica import Replica
+from context_node.storage.disk import Worker
+from context_node.storage.errors import StorageCorrupt, StorageError
+from context_node.storage.sqlite import PAGE_BYTES
+
+FIRST_AFTER_S = 30.0
+"""Time from a start to the first scrub."""
+
+RETRY_S, RETRIES_MAX = 60.0, 10
+"""Time after which a replica whose scrub had no result is tried again, and how often."""
+
+STEP_PAGES = 256
+"""Pages that one job of the worker reads. Checkpoints wait for it."""
+
+
+class Scrub:
+    """- `checkpoint`: moves a replica's WAL to its database.
+    - `compare`: compares a replica with those on other nodes. Returns whether that had a result.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        worker: Worker,
+        options: ScrubOptions,
+        checkpoint: Callable[[Replica], Awaitable[bool]],
+        compare: Callable[[Replica], Awaitable[bool]],
+    ) -> None:
+        self.count = 0
+        """Number of complete scrubs since the start."""
+        self._engine = engine
+        self._worker = worker
+        self._options = options
+        self._checkpoint = checkpoint
+        self._compare = compare
+
+    async def run(self) -> None:
+        """Scrub until cancelled. The stores report the corruption that they find."""
+        interval_s = self._options.interval_s
+        await asyncio.sleep(min(FIRST_AFTER_S, interval_s))
+        while interval_s:
+            await self.check_all(retries=min(RETRIES_MAX, int(interval_s / RETRY_S)))
+            await asyncio.sleep(interval_s)
+
+    async def check_all(self, retries: int = 0) -> bool:
+        """Check the log and every replica. Returns whether all had a result."""
+        with suppress(StorageError):  # it fails the engine
+            await self._engine.log_job(lambda log: log.scrub())
+        pending = list(self._engine.replicas.values())
+        for attempt in range(1 + retries):
+            await asyncio.sleep(RETRY_S if attempt else 0)
+            if self._engine.is_failed:
+                break
+            pending = [one for one in pending if not await self._scrub(one)]
+            if not pending:
+                self.count += 1
+                return True
+        return False
+
+    async def _scrub(self, replica: Replica) -> bool:
+        """Returns whether the replica needs no other try."""
+        try:
+            if replica.is_healthy and not await self._checkpoint(replica):
+                return False
+        except StorageError as error:
+            self._engine.fail(error)
+            return True
+        page, pages = 0, 1
+        while page < pages and replica.is_healthy:
+            try:
+                pages = await self._worker.run(partial(replica.store.scrub, page, STEP_PAGES))
+            except StorageError as error:
+                return isinstance(error, StorageCorrupt)
+            if pages is None:
+                return False
+            page += STEP_PAGES
+            await asyncio.sleep(STEP_PAGES * PAGE_BYTES / self._options.rate_bytes)
+        return not (replica.is_healthy and replica.has_peers) or await self._compare(replica)

@@ -1,0 +1,774 @@
+"""One replica of one shard: its Raft group, its state machine, its database, and its pending
+requests.
+
+Committed entries are applied in order. The data that a command needs is loaded first, and the
+result follows last (P4). The engine drives the replica.
+
+Invariant: `machine.changes` contains exactly the changes of the entries after `stored_index`.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from contextvars import Context as TaskContext
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from context_node.admission.scheduler import next_slice, room_bytes, thread_job
+from context_node.cluster.replication.audit_log import log_erasure
+from context_node.cluster.replication.command_needs import (
+    MakesRoom,
+    added_bytes,
+    found_for,
+    load_context,
+    may_have_erased_text,
+    needs_stored_rows,
+    without_references,
+)
+from context_node.cluster.replication.copies import (
+    MachineCopy,
+    Result,
+    adopt,
+    items_in_memory,
+    work_on_copy,
+)
+from context_node.cluster.replication.disk_room import DiskRoom
+from context_node.cluster.replication.pending import (
+    ApplyPace,
+    HeldMessages,
+    PendingReads,
+    Proposal,
+    Proposals,
+    SnapshotAnnouncements,
+)
+from context_node.cluster.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.raft import (
+    CommittedEntry,
+    ConfState,
+    EntryKind,
+    Group,
+    NotLeader,
+    ProposalDropped,
+    ReplicaPanicked,
+    Role,
+)
+from context_node.state.api.errors import Overloaded, StorageLimitExceeded, Unavailable
+from context_node.state.api.results import CommandResult
+from context_node.state.api.views import Totals
+from context_node.state.apply.long_windows import (
+    WindowCommand,
+    has_large_preamble,
+    has_long_history,
+    has_long_window,
+)
+from context_node.state.apply.machine import Machine
+from context_node.state.apply.references import Returning, by_reference
+from context_node.state.shard.commands import (
+    NEWEST,
+    AppendMessages,
+    Command,
+    Compare,
+    NewerRevision,
+    PatchMetadataCommand,
+    PutConfig,
+    command_revision,
+    decode_command,
+    encode_command,
+    is_append,
+    returning,
+)
+from context_node.state.shard.context import (
+    BodyInfoRow,
+    Context,
+    Rows,
+    RowsGone,
+    WindowLoad,
+)
+from context_node.state.shard.shard_state import CommandOutcome, Event
+from context_node.state.window.ranges import Range
+from context_node.storage.databases.prepared_rows import Step
+from context_node.storage.databases.rows import Applied, ContextRow, state_changes
+from context_node.storage.databases.state_store import StateStore
+from context_node.storage.disk import DiskSpace
+from context_node.storage.errors import StorageCorrupt, StorageError
+
+logger = logging.getLogger("contextstore.node")
+
+TOO_MANY_WRITES = "Too many writes are pending in this shard; try again shortly."
+
+DEFER_S = 0.002
+"""Delay before a replica tries again to apply an entry that had to wait."""
+
+LOADED_BYTES_MAX = 1 << 20
+"""Size of the messages that entries may load in a row before other work has its turn."""
+
+APPENDED_MAX = 400
+"""Number of messages that entries may append in a row. Each takes about 50 µs."""
+
+BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
+"""Number of entries at which a follower applies them before its next tick, and the size of one."""
+
+FLUSH_PREPARATIONS = 3
+"""How often a flush is prepared while more changes arrive. Then it holds them up."""
+
+SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
+"""Size of the messages that are prepared for a flush in one turn, and of one that needs a thread.
+Smaller ones are faster on the event loop, which a thread would keep from the interpreter's lock."""
+
+SCANNED_AT_ONCE = 200
+"""Number of contexts that a scan yields before other tasks run."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaOptions:
+    """Options that all replicas of a node share. Times are in ticks."""
+
+    queued_bytes_max: int = 8 << 20
+    """Maximum size of the pending writes of one shard."""
+    revision: int = NEWEST
+    """The newest revision of commands that this node understands."""
+    election_ticks: int = 10
+    """Ticks without a leader after which a member starts an election."""
+    heartbeat_ticks: int = 2
+    disk_reserve_bytes: int = 0
+    """See `DiskSpace`."""
+
+
+class Replica:
+    """One replica of one shard.
+
+    - `on_work`: the group has work for the engine.
+    - `on_event`: a context has changed.
+    - `on_storage_error`: a flush for a read failed.
+    - `on_compared`: a `Compare` entry with this mark was applied, and it is the entry at
+      `applied_index`.
+    - `level`: the feature level. Commands of a later revision may not be proposed.
+    - `pace`: shared by the replicas of a node. Without it there are no pauses.
+    - `space`: that of the node's disk. Without it, new data has no limit.
+    """
+
+    def __init__(
+        self,
+        shard: int,
+        group: Group,
+        machine: Machine,
+        store: StateStore,
+        *,
+        applied: Applied,
+        loop: asyncio.AbstractEventLoop,
+        on_work: Callable[["Replica"], None],
+        on_event: Callable[["Replica", Event], None],
+        on_storage_error: Callable[[StorageError], None],
+        on_compared: Callable[["Replica", str], None] = lambda _replica, _mark: None,
+        options: ReplicaOptions = ReplicaOptions(),
+        level: Callable[[], int] = lambda: NEWEST,
+        pace: ApplyPace | None = None,
+        space: DiskSpace | None = None,
+    ) -> None:
+        self.shard = shard
+        self.group = group
+        self.machine = machine
+        self.store = store
+        self.applied_index = applied.index
+        """The newest entry that the state machine has applied. Its effects are in memory."""
+        self.applied_term = applied.term
+        self.stored_index = applied.index
+        """The newest entry whose effects were written to the database, maybe without a sync."""
+        self.stored_term = applied.term
+        self.durable_index = applied.index
+        """The newest entry whose effects the database has synced. The log may be truncated up to
+        here (P7)."""
+        self.durable_term = applied.term
+        self._take_members(applied.conf_state)
+        self.members_index = applied.index
+        """The entry of the newest configuration applied since the start. After a crash it counts
+        only if it is known to be committed, so maintenance makes it durable soon."""
+        self.storing = asyncio.Lock()
+        """Held while a worker checkpoints, vacuums or hashes the database. No flush may run
+        then."""
+        self.dirty_since: float | None = None
+        """When the oldest change was applied that is not in the database; None without changes."""
+        self.queued_bytes_max = options.queued_bytes_max
+        self.failure: str | None = None
+        """Why the replica has stopped, as a sentence for clients; None while it works."""
+        self.write_error: str | None = None
+        """The same for writes alone."""
+        self.has_diverged = False
+        """Whether its state differs from that of the other replicas."""
+        self.is_behind = False
+        """See `note_backlog`."""
+        self.room = DiskRoom(space or DiskSpace(0))
+        self.is_partitioned = False
+        """Whether the group is no longer driven, because its log cannot be written or the replica
+        has stopped. It then does not learn what the others commit, nor that another leads."""
+        self.revision = options.revision
+        self.level = level
+        self.election_ticks = options.election_ticks
+        self.followed: dict[str, list[Any]] = {}
+        """By context, its subscriptions on this node."""
+        self.used: dict[str, None] = {}
+        """The ids that `context` was asked for since `ContextCache` took them."""
+        self._loop = loop
+        self._pace = pace
+        self._loaded_bytes = 0
+        """Size of the messages that were read for windows since `apply` began."""
+        self._appended = 0
+        """Number of the messages that were appended since then."""
+        self._on_work = on_work
+        self._on_event = on_event
+        self._on_storage_error = on_storage_error
+        self._on_compared = on_compared
+        self._proposals = Proposals()
+        self.reads = PendingReads(group)
+        self._compared: str | None = None
+        """The mark of the `Compare` that was just applied."""
+        self.deferred: Sequence[CommittedEntry] = ()
+        """Committed entries that wait, because the first needs a flush and a worker uses the
+        database, for the end of a pause (`ApplyPace`), for `_applying`, or for more of a batch."""
+        self.is_batch_due = False
+        """Whether a follower stops collecting small entries, and applies them together."""
+        self._waiting: Command | None = None
+        """The command of the first of them."""
+        self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
+        """Applies that command to a copy of the state machine."""
+        self.ticks = 0
+        """Ticks that this replica has received."""
+        self.announced = SnapshotAnnouncements(group)
+        self.held = HeldMessages()
+        self.is_installing = False
+        """Whether a snapshot is about to replace this replica. Its group is no longer driven
+        then."""
+        self.is_quiesced = False
+        """Whether the group is idle and gets no ticks (`quiescence`)."""
+        self.awake_until = 0
+        """The tick before which a leader does not quiesce, because a member needs heartbeats."""
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def propose(self, command: Command) -> Awaitable[CommandResult]:
+        """Propose a command. Its result arrives once the entry is durable, committed and applied
+        (H3). A command for a long window, or with a large preamble, first waits until the node's
+        earlier ones are applied: in the log, all later requests of its shard would wait with it.
+
+        Raises `Overloaded` if too many writes are pending, `StorageLimitExceeded` if the command
+        does not fit into the room of this task's request, and `Unavailable` if it does not fit
+        on the disk or this replica does not lead.
+        """
+        if self._pace is not None and (
+            has_large_preamble(command)
+            or (isinstance(command, WindowCommand) and self._is_long(command))
+        ):
+            return self._propose_in_turn(command, self._pace.proposing)
+        return self._propose(command)
+
+    async def _propose_in_turn(self, command: Command, turn: asyncio.Lock) -> CommandResult:
+        async with thread_job(), turn:  # Admission control refuses a client with many such jobs.
+            return await self._propose(command)
+
+    def _is_long(self, command: WindowCommand) -> bool:
+        return has_long_window(self.machine, self.context(command.context_id), command)
+
+    def _propose(self, command: Command) -> "asyncio.Future[CommandResult]":
+        if self.write_error is not None:
+            raise Unavailable(self.write_error, retry_after_s=1)
+        if self.is_behind:
+            raise Overloaded(
+                "The disk is too slow for the current writes; try again shortly.",
+                retry_after_s=1,
+            )
+        if (revision := command_revision(command)) > self.level():
+            raise AssertionError(
+                f"{type(command).__name__} is of revision {revision}, above the feature level"
+                f" {self.level()}"
+            )
+        if returning(command) and isinstance(command, Returning):
+            command = by_reference(command, self.context(command.context_id))
+        data = encode_command(command)
+        if not isinstance(command, MakesRoom):
+            self.room.check(command, len(data))
+        if (room := room_bytes()) is not None:
+            added = added_bytes(command, len(data), self.machine, self.context, self.store)
+            if added > max(0, room):
+                raise StorageLimitExceeded("This write does not fit into the storage limit.")
+        queued_bytes = self._proposals.queued_bytes
+        if queued_bytes and queued_bytes + len(data) > self.queued_bytes_max:
+            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
+        try:
+            index, term = self.group.propose(data)
+        except NotLeader:
+            raise self._not_leader() from None
+        except ProposalDropped:
+            if self.has_peers and self.group.status().transferee:
+                raise self._not_leader() from None
+            raise Overloaded(TOO_MANY_WRITES, retry_after_s=1) from None
+        except ReplicaPanicked as error:
+            self.stop(error)
+            raise Unavailable(str(self.failure)) from None
+        result: asyncio.Future[CommandResult] = self._loop.create_future()
+        self._proposals.add(index, Proposal(term, command, len(data), result))
+        self.room.charge(command, len(data))
+        self._on_work(self)
+        return result
+
+    def _not_leader(self) -> Unavailable:
+        """The error of a replica that does not lead. If the group has other members, the caller
+        may ask another node at once."""
+        if not self.has_peers:
+            return Unavailable(NOT_LED, retry_after_s=1)
+        leader = self.group.leader_id
+        return NotShardLeader(leader=host_node(leader) if leader != self.group.replica_id else 0)
+
+    def _take_members(self, conf_state: bytes) -> None:
+        self.conf_state = conf_state
+        members = ConfState.decode(conf_state)
+        self.members = members
+        self.is_only_voter = not members.joint and members.voters == (self.group.replica_id,)
+        self.has_peers = members.members != {self.group.replica_id}
+        """Whether the group has other members. Also true for a new replica that does not know its
+        members yet."""
+
+    async def read_barrier(self) -> None:
+        """Wait until this replica has applied everything that was acknowledged before the call
+        (H5).
+
+        A leader that is the only voter always has: it applies each entry in the turn that commits
+        it. Others request a read index, which the reads of one turn share.
+        """
+        if self.failure is not None:
+            raise Unavailable(self.failure)
+        if self.is_only_voter and self.group.is_leader:
+            return
+        if self.is_partitioned:
+            raise Unavailable(str(self.write_error), retry_after_s=1)
+        future: asyncio.Future[None] = self._loop.create_future()
+        self.reads.add(future, self.ticks)
+        self._on_work(self)
+        await future
+
+    # --- calls of the engine ------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """Advance Raft, pending writes and waiting reads by one tick."""
+        self.ticks += 1
+        self._proposals.tick(self.ticks, self.election_ticks)
+        if self.failure is not None or self.is_installing:
+            return
+        self.reads.tick(self.ticks, is_applying=bool(self.deferred))
+        if self.announced and self.announced.retry(self.ticks):
+            self._on_work(self)
+        self.is_batch_due = bool(self.deferred)
+        if self.group.tick() or self.reads.has_unasked or self.is_batch_due:
+            self._on_work(self)
+
+    def note_snapshot(self) -> None:
+        """A member has requested a part of the announced snapshot."""
+        self.announced.note_request(self.ticks)
+
+    def expect_snapshot(self) -> None:
+        """A snapshot is about to replace this replica."""
+        self.is_installing = True
+
+    def note_role(self, role: int) -> None:
+        """Raft reports this replica's new role."""
+        if role != Role.LEADER:
+            self._proposals.outlive(self.ticks)
+
+    def apply(self, committed: Sequence[CommittedEntry], now: float) -> None:
+        """Apply committed entries in order and complete the writes that this replica proposed."""
+        may_batch = self.has_peers and self._may_batch(committed)
+        if self.deferred:
+            committed, self.deferred = [*self.deferred, *committed], ()
+        if may_batch:
+            self.deferred = committed
+            return
+        self._loaded_bytes = self._appended = 0
+        for position, (index, term, kind, data) in enumerate(committed):
+            proposal = self._proposals.at(index)
+            if kind != EntryKind.NORMAL:
+                self._take_members(self.group.apply_conf_change(index))
+                self.members_index = index
+            elif data and not self._apply_command(index, term, data, proposal):
+                self.deferred = committed[position:]
+                self._loop.call_later(DEFER_S, self._on_work, self)
+                break
+            self.applied_index, self.applied_term = index, term
+            if self._compared is not None:
+                mark, self._compared = self._compared, None
+                self._on_compared(self, mark)
+            if proposal is not None:
+                self._proposals.done(index, proposal)
+        if committed:
+            self.is_batch_due = False
+            self.group.applied(self.applied_index)
+            self.reads.let_go(self.applied_index)
+            if self.dirty_since is None:
+                self.dirty_since = now
+
+    def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
+        """Whether these entries can wait for the next tick with the `deferred` ones, because nobody
+        waits for them. Only appends do: local reads must not show what was erased (H8)."""
+        is_awaited = self.group.is_leader or self.awaits_commits or self.reads or self._waiting
+        return (
+            not (is_awaited or self.is_batch_due)
+            and len(self.deferred) + len(committed) < BATCH_ENTRIES
+            and all(
+                kind == EntryKind.NORMAL and len(data) < BATCH_ENTRY_BYTES and is_append(data)
+                for _, _, kind, data in committed
+            )
+        )
+
+    def _apply_command(self, index: int, term: int, data: bytes, proposal: Proposal | None) -> bool:
+        """Returns False, with nothing changed, if the command must wait."""
+        is_own = proposal is not None and proposal.term == term
+        command = self._waiting or (proposal.command if proposal and is_own else self._decode(data))
+        reads_rows = needs_stored_rows(command, self.machine)
+        if self._must_wait(index, command, reads_rows=reads_rows):
+            self._waiting = command
+            return False
+        copied = None if self._applying is None else self._applying.result()
+        self._applying = self._waiting = None
+        if not is_own:
+            self.room.charge(command, len(data))
+        if reads_rows:
+            self.flush()
+        recorded = len(self.machine.changes.audit)
+        if copied is None:
+            whole = without_references(command, self.context, self.store) if reads_rows else command
+            found = found_for(whole, self.machine, self.context, self.store)
+            result, event = self.machine.apply(index, whole, found)
+        else:
+            adopt(self.machine, copied[0])
+            self.used.update(dict.fromkeys(copied[0].contexts))  # The cache must measure it again.
+            result, event = copied[1]
+        audit = self.machine.changes.audit
+        if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
+            for erasure in audit[recorded:]:
+                log_erasure(*erasure)
+        if event is not None:
+            self._on_event(self, event)
+        elif may_have_erased_text(command, self.machine):
+            self._on_event(self, Event("discarded", ""))
+        elif type(command) is PutConfig or type(command) is PatchMetadataCommand:
+            self._on_event(self, Event("configured", command.context_id))
+        elif type(command) is Compare:
+            self._compared = command.mark
+        is_long = copied is not None or self._loaded_bytes > LOADED_BYTES_MAX
+        self._appended += len(command.messages) if type(command) is AppendMessages else 0
+        needs_rest = is_long or self._appended > APPENDED_MAX
+        if self._pace is not None and (reads_rows or needs_rest):
+            self._pace.pause(self.shard, is_long=needs_rest)
+        if reads_rows or (is_long and not (self.storing.locked() or self._flush_work())):
+            # Readers take earlier messages and windows from the database. And only a window that
+            # is stored can leave memory.
+            self.applied_index, self.applied_term = index, term
+            self.flush()
+        if proposal is not None and is_own and not proposal.result.done():
+            proposal.result.set_result(result)
+        return True
+
+    def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
+        """Begins `_applying` if the command would hold the event loop."""
+        if self._pace is not None:
+            after = self._pace.pauses_after
+            is_small = type(command) is AppendMessages and len(command.messages) <= APPENDED_MAX
+            if after is not None and (after == self.shard or not is_small):
+                return True
+            if self._applying is None and (work := self._long_work(index, command, reads_rows)):
+                # It is no part of the request in whose callback the entry was committed.
+                self._applying = self._loop.create_task(work, context=TaskContext())
+        is_applying = self._applying is not None and not self._applying.done()
+        return is_applying or (reads_rows and self.storing.locked())
+
+    def _long_work(
+        self, index: int, command: Command, reads_rows: bool
+    ) -> Coroutine[None, None, tuple[Machine, CommandOutcome] | None] | None:
+        if isinstance(command, WindowCommand):
+            is_long = self._is_long(command) or (reads_rows and self._flush_work())
+            return self._apply_to_copy(index, command) if is_long else None
+        return self._prepare_alone() if type(command) is Compare and self._flush_work() else None
+
+    async def _prepare_alone(self) -> None:
+        async with self.storing:
+            await self.prepare_flush()
+
+    async def _apply_to_copy(
+        self, index: int, command: WindowCommand
+    ) -> tuple[Machine, CommandOutcome] | None:
+        """None after any error. The command is then applied as usual, and meets it again. The task
+        is never cancelled: the database must stay open for its thread."""
+        try:
+            return await self.on_copy(
+                command.context_id,
+                lambda copy: (copy.machine, copy.apply(index, command)),
+                is_long=True,
+            )
+        except Exception:
+            logger.exception(
+                "a command failed in its thread, and is applied again on the event loop",
+                extra={"event": "apply_repeated", "shard": self.shard},
+            )
+            return None
+
+    def _decode(self, data: bytes) -> Command:
+        """Decode the command of an entry. Raises `NewerRevision` for one that this version does not
+        know: it must be neither skipped nor guessed."""
+        try:
+            command = decode_command(data)
+        except msgspec.ValidationError as error:
+            raise NewerRevision(
+                f"an entry holds a command that this version does not know: {error}"
+            ) from error
+        if (revision := command_revision(command)) > self.revision:
+            raise NewerRevision(
+                f"an entry holds a command of revision {revision}, and this node understands"
+                f" {self.revision}"
+            )
+        return command
+
+    def note_backlog(self, is_behind: bool) -> None:
+        """Refuse new writes while the node's log is too long (S2)."""
+        self.is_behind = is_behind
+
+    def owed_bytes(self) -> int:
+        """The disk space that the commands so far may still take."""
+        if not self._proposals:
+            self.room.drop_claims(kept=self.machine.uploads)
+        unstored = self.queued_bytes + self.machine.changes.pending_bytes
+        only_in_wal = self.store.shard_totals.database_bytes - self.store.file_bytes
+        return self.room.owed_bytes(unstored) + max(0, only_in_wal)
+
+    def refuse_writes(self, reason: str) -> None:
+        """Refuse writes that this node could not keep. Pending writes have an unknown outcome
+        (P10). Applied state can still be read."""
+        self.write_error = reason
+        self.is_partitioned = True
+        self._proposals.give_up()
+        self.reads.fail(reason)
+
+    def stop(self, error: Exception) -> None:
+        """Stop this replica because of a defect. Other replicas continue."""
+        if isinstance(error, NewerRevision):
+            self.fail(f"Shard {self.shard} stopped: {error}. Start this node with a newer version.")
+        else:
+            self.fail(f"Shard {self.shard} stopped after an internal fault; see the node's log.")
+        self._loop.call_exception_handler(
+            {"message": f"shard {self.shard} stopped", "exception": error}
+        )
+
+    @contextmanager
+    def guarding(self) -> Iterator[None]:
+        """Wraps calls of the group outside the engine's turns. A defect stops only this replica.
+        Raises `Unavailable` then."""
+        try:
+            yield
+        except ReplicaPanicked as error:
+            self.stop(error)
+            raise Unavailable(str(self.failure)) from None
+
+    def fail(self, reason: str) -> None:
+        """Refuse all requests from now on, with `reason` as the message."""
+        self.refuse_writes(reason)
+        self.failure = reason
+        for followers in self.followed.values():
+            for follower in followers:
+                follower.stop()
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether this replica works and no corruption was found in its database."""
+        return self.failure is None and self.store.corruption is None
+
+    @property
+    def leads(self) -> bool:
+        """Whether this replica works and leads its group. A group that ended by a defect raises if
+        asked."""
+        is_partitioned = self.is_partitioned and not self.is_only_voter
+        return (
+            self.failure is None
+            and not is_partitioned
+            and not self.group.poisoned
+            and self.group.is_leader
+        )
+
+    @property
+    def log_bytes(self) -> int:
+        """Size of its log in memory; 0 if its group has ended by a defect."""
+        return 0 if self.group.poisoned else self.group.log_bytes
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether this replica leads and has applied its whole log, as it must before it serves
+        alone."""
+        return self.leads and self.applied_index == self.group.last_index
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the replica works and has no pending requests, messages or snapshots."""
+        is_waiting = self._proposals or self.reads or self.announced or self.held or self.deferred
+        return not (is_waiting or self.is_installing or self.failure is not None)
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether writes or reads are pending. They need ticks, at least for their timeout."""
+        return bool(self._proposals or self.reads)
+
+    @property
+    def awaits_commits(self) -> bool:
+        """Whether a follower must learn of commits at once: for a stream, for writes that it
+        proposed as the leader, or because the whole node depends on the system group."""
+        return bool(self.followed or self._proposals) or self.shard == SYSTEM_SHARD
+
+    @property
+    def in_flight(self) -> int:
+        """Number of pending writes."""
+        return len(self._proposals)
+
+    @property
+    def queued_bytes(self) -> int:
+        """Size of the pending writes that were proposed in the current leadership."""
+        return self._proposals.queued_bytes
+
+    # --- loading ------------------------------------------------------------------------------
+
+    def context(self, context_id: str) -> Context | None:
+        """The context, from memory or from the database; None if it does not exist."""
+        self.used[context_id] = None
+        context = self.machine.contexts.get(context_id)
+        if context is None:
+            context = load_context(context_id, self.machine, self.store, self.rows)
+        return context
+
+    async def load_window(self, context_id: str) -> None:
+        """Read the items of a long window in steps. Call this directly before work on all of them.
+        Raises `RowsGone`."""
+        load = WindowLoad()
+        while (context := self.context(context_id)) is not None and not load.step(context):
+            await next_slice()
+
+    async def on_copy(
+        self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
+    ) -> Result:
+        """The result of a job that gets a copy of the state machine with this context. It runs in a
+        thread if it `is_long`, or the context is. Raises as `stored`, and what the job raises."""
+        context = self.context(context_id)
+        is_long |= context is not None and has_long_history(context.meta)
+        async with self._pace.copying if is_long and self._pace else nullcontext(), self.storing:
+            await self._store_all()
+            items = items_in_memory(self.context(context_id))
+            work = partial(work_on_copy, self.store, context_id, items, job)
+            return await asyncio.to_thread(work) if is_long else work()
+
+    async def scan(self) -> AsyncIterator[Context | ContextRow]:
+        """Each context at least once: from memory, or else its row. Other tasks run in between.
+        Raises `StorageError`."""
+        # Memory before disk: a context without a row is still in memory at its turn, and one that
+        # was evicted by then has a row.
+        contexts = self.machine.contexts
+        for index, context_id in enumerate(list(contexts), 1):
+            if (context := contexts.get(context_id)) is not None:
+                yield context
+            if index % SCANNED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        after = ""
+        while rows := self.store.list_contexts(after=after, limit=SCANNED_AT_ONCE):
+            for row in rows:
+                if row.ordinal not in self.machine.changes.purged:
+                    yield contexts.get(row.id) or row
+            after = rows[-1].id
+            await asyncio.sleep(0)
+
+    def totals(self, prefixes: Sequence[str]) -> list[Totals]:
+        """The totals of the contexts whose ids begin with each prefix, as of `applied_index`. Only
+        the first call with a prefix reads all its contexts. Raises `StorageError`."""
+        stored, changes = self.store.totals.stored(prefixes), self.machine.changes
+        sizes = (
+            (each.ordinal, each.id, each.meta.last_seq, each.size_bytes)
+            for each in changes.contexts.values()
+        )
+        growth = self.store.totals.growth(sizes, changes.purged)
+        return [
+            totals + growth[prefix] if prefix in growth else totals
+            for prefix, totals in zip(prefixes, stored, strict=True)
+        ]
+
+    def rows(self, ordinal: int) -> Rows:
+        """Reads the stored messages of a context. That raises `RowsGone` once the replica has
+        stopped or a snapshot has replaced it."""
+        return partial(self._read_rows, ordinal)
+
+    def _read_rows(self, ordinal: int, ranges: list[Range]) -> list[BodyInfoRow]:
+        if self.failure is not None and ranges:
+            raise RowsGone(self.failure, retry_after_s=1)
+        rows = self.store.messages(ordinal, ranges)
+        self._loaded_bytes += sum([len(body) for _, body, _ in rows])
+        return rows
+
+    # --- storing ------------------------------------------------------------------------------
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the database lacks effects of applied entries."""
+        return self.stored_index < self.applied_index
+
+    def note_durable(self, index: int, term: int) -> None:
+        """The database has fsynced everything up to entry `index` of `term`."""
+        self.durable_index, self.durable_term = index, term
+
+    async def stored(self) -> None:
+        """Flush once no other job uses the database, so that applied state can be read from it.
+        Raises `Unavailable`."""
+        if self.failure is None and not self.has_changes:
+            return
+        async with self.storing:
+            await self._store_all()
+
+    async def _store_all(self) -> None:
+        await self.prepare_flush()
+        if self.failure is not None:
+            raise Unavailable(self.failure)
+        try:
+            self.flush()
+        except StorageError as error:
+            self._on_storage_error(error)
+            if isinstance(error, StorageCorrupt):
+                raise
+            raise Unavailable(
+                "The disk refuses a write that this read needs; try again later.", retry_after_s=1
+            ) from error
+
+    async def prepare_flush(self, after_slice: Callable[[], object] = lambda: None) -> None:
+        """Do most of the work of a large flush in slices. The caller holds `storing`."""
+        for _ in range(FLUSH_PREPARATIONS):
+            if not (steps := self._flush_work()):
+                return
+            sliced_bytes = 0
+            for size_bytes, run in steps:
+                if size_bytes > THREAD_ABOVE_BYTES:
+                    await asyncio.to_thread(run)
+                    continue
+                run()
+                if (sliced_bytes := sliced_bytes + size_bytes) >= SLICE_BYTES:
+                    sliced_bytes = 0
+                    after_slice()
+                    await asyncio.sleep(0)
+
+    def _flush_work(self) -> list[Step]:
+        return self.store.prepared.steps_for(self.machine.changes)
+
+    def flush(self) -> None:
+        """Write applied changes to the state database, in one transaction with the applied index.
+        Without fsync: the log has them."""
+        if not self.has_changes:
+            return
+        machine = self.machine
+        changes = state_changes(machine, self.applied_index, self.applied_term, self.conf_state)
+        self.store.flush(changes)
+        for context in machine.changes.contexts.values():
+            context.note_stored()
+        machine.changes = type(machine.changes)()
+        self.stored_index, self.stored_term = self.applied_index, self.applied_term
+        self.dirty_since = None

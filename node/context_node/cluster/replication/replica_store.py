@@ -1,0 +1,436 @@
+"""The log, the engine and the replicas of one data directory.
+
+Replicas are recovered at a start, created empty, replaced by a snapshot, or removed. One row of the
+log switches a replica to another generation of its state. A replica that is replaced or reopened
+keeps its vote (I2).
+
+A replica whose files are too corrupt to open is in quarantine: it does not run, so it never votes
+again (P14). Its shard replaces it by a replica with a new id, and only then are its files removed.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from context_node.cluster.replication.engine import Engine
+from context_node.cluster.replication.pending import ApplyPace
+from context_node.cluster.replication.replica import Replica, ReplicaOptions
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.shards import SYSTEM_SHARD, replica_id_on
+from context_node.raft import ConfState, Group, HardState
+from context_node.state.api.errors import Unavailable
+from context_node.state.shard.shard_state import Event
+from context_node.storage.data_directory import FIRST_INDEX, DataDirectory
+from context_node.storage.databases import snapshots
+from context_node.storage.databases.rows import read_machine
+from context_node.storage.databases.snapshots import (
+    IncomingSnapshot,
+    Manifest,
+    Snapshot,
+    SnapshotRefused,
+    remove_database,
+)
+from context_node.storage.databases.state_store import StateStore
+from context_node.storage.disk import DiskSpace, Worker
+from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError, StorageFailed
+from context_node.storage.log.log_store import LogStore
+from context_node.storage.log.records import LogIdentity, RecoveredShard
+
+FIRST_NODE = 1
+"""The number of the first node of a cluster, and of a node without a cluster."""
+
+
+class ReplicaStore:
+    """The replicas of a node, with their log and engine.
+
+    `log` and `engine` are None while the node starts, restarts its storage or is stopped.
+    """
+
+    def __init__(
+        self,
+        directory: DataDirectory,
+        shards: int,
+        options: ReplicaOptions,
+        *,
+        loop: asyncio.AbstractEventLoop,
+        random_bytes: Callable[[int], bytes],
+        worker: Worker,
+        on_event: Callable[[Replica, Event], None],
+        on_compared: Callable[[Replica, str], None],
+        on_purge: Callable[[int], None],
+        level: Callable[[], int],
+    ) -> None:
+        """- `worker`: runs all disk work except the commits of the log.
+        - `on_event`, `on_compared`: see `Replica`.
+        - `on_purge`: called with a shard that may have a purged context which no event reports.
+        - `level`: returns the cluster's feature level.
+        """
+        self.directory = directory
+        self.shards = ShardDirectory(shards)
+        self.log: LogStore | None = None
+        self.engine: Engine | None = None
+        self.space = DiskSpace(options.disk_reserve_bytes)
+        self.quarantined: dict[int, list[str]] = {}
+        """By shard: the paths of its databases in quarantine."""
+        self._releasing = asyncio.Lock()
+        self._options = options
+        self.pace = ApplyPace(loop)
+        self._loop = loop
+        self._random_bytes = random_bytes
+        self._worker = worker
+        self._on_event = on_event
+        self._on_compared = on_compared
+        self._on_purge = on_purge
+        self._level = level
+
+    # --- life ---------------------------------------------------------------------------------
+
+    def logged_ms(self) -> int:
+        """The newest time that a replica has applied, in Unix milliseconds; 0 without any."""
+        return max((replica.machine.clock_ms for replica in self.shards.all()), default=0)
+
+    def open_log(self, now_ms: int) -> LogStore:
+        """Open the log, or create one with a new identity."""
+        identity = LogIdentity(self._random_bytes(16).hex(), self._random_bytes(16).hex(), now_ms)
+        self.log = self.directory.open_log(identity)
+        return self.log
+
+    def clear(self, now_ms: int) -> LogStore:
+        """Remove all data and create a new log."""
+        log, self.log = self.log, None
+        if log is not None:
+            log.close()
+        self.directory.clear()
+        return self.open_log(now_ms)
+
+    def bootstrap(self, log: LogStore) -> dict[int, RecoveredShard]:
+        """Create all groups of a new cluster, with this node as the only voter. Takes effect with
+        the commit at the end."""
+        made: dict[int, RecoveredShard] = {}
+        for shard in [*range(self.shards.count), SYSTEM_SHARD]:
+            replica_id = replica_id_on(FIRST_NODE, self._random_bytes(5))
+            generation = self._random_bytes(4).hex()
+            conf_state = ConfState(voters=(replica_id,)).encode()
+            self.directory.create_state(
+                shard, self.directory.state_path(shard, generation), conf_state
+            )
+            hard_state = HardState(FIRST_INDEX, 0, FIRST_INDEX)
+            log.install(shard, replica_id, generation, hard_state, FIRST_INDEX, FIRST_INDEX)
+            made[shard] = RecoveredShard(
+                replica_id, generation, hard_state, FIRST_INDEX, FIRST_INDEX, []
+            )
+        log.notes.note_shards(self.shards.count)
+        log.commit()
+        return made
+
+    def check(self, log: LogStore, recovered: dict[int, RecoveredShard]) -> None:
+        """Check that the data fits this node. Raises `StorageFailed` for another number of shards,
+        which can never change, or a feature level that this version does not understand."""
+        count = log.notes.shards
+        if recovered and count != self.shards.count:
+            what = (
+                f"it holds {count} shards, not {self.shards.count}; the number of shards never"
+                " changes"
+            )
+            raise StorageFailed(self.directory.path, "start", what)
+        level, revision = log.notes.level, self._options.revision
+        if level > revision:
+            what = (
+                f"its log needs a version of feature level {level}, and this one understands"
+                f" {revision}; start a newer version"
+            )
+            raise StorageFailed(self.directory.path, "start", what)
+
+    def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
+        """Remove state files that the log does not name, unless a corrupt log named them."""
+        directory = self.directory
+        kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
+        self.quarantined = {}
+        for shard, generation in directory.state_files() if directory.has_corrupt_log else ():
+            if shard not in recovered:
+                kept.append(path := directory.state_path(shard, generation))
+                self.quarantined.setdefault(shard, []).append(path)
+        directory.remove_leftovers(kept)
+        if not self.quarantined:
+            directory.end_quarantine()
+
+    def open(
+        self, engine: Engine, recovered: dict[int, RecoveredShard], *, is_replicated: bool
+    ) -> None:
+        """Open the replicas that the log names and add them to `engine`. Raises `StorageError`. If
+        other nodes have the data too, a corrupt state database is only put in quarantine."""
+        self.engine = engine
+        for shard, found in recovered.items():
+            try:
+                self._open_replica(shard, found, engine)
+            except StorageCorrupt:
+                if not (is_replicated and shard in self.quarantined):
+                    raise
+
+    def close(self, is_clean: Callable[[], bool] = lambda: False) -> None:
+        """Close all files. `is_clean` is called last; it returns whether no file holds bytes of a
+        purged context."""
+        engine, log = self.engine, self.log
+        if engine is not None:
+            engine.close()
+            for replica in engine.replicas.values():
+                replica.fail("The node is stopping.")
+                # If the final checkpoint fails, the changes are still in the WAL and in the log.
+                with suppress(StorageError):
+                    replica.store.close()
+        if log is not None:
+            with suppress(StorageError):
+                if is_clean():
+                    log.notes.note_clean()
+                    log.commit()
+            with suppress(StorageError):
+                log.close()
+        self.engine = self.log = None
+
+    # --- state --------------------------------------------------------------------------------
+
+    def running_engine(self) -> Engine:
+        """The engine. Raises `Unavailable` if it is missing or has failed."""
+        if self.engine is None or self.engine.is_failed:
+            raise Unavailable("The node is not ready; try again shortly.", retry_after_s=1)
+        return self.engine
+
+    async def next_batch(self, timeout_s: float) -> None:
+        """See `LogWriter.next_batch`. Returns at once while the engine is missing."""
+        if self.engine is not None:
+            await self.engine.writer.next_batch(timeout_s)
+
+    def fail(self, error: StorageError) -> None:
+        """Stop the engine because a state database cannot be written. The log has the missing
+        changes, but memory would grow without limit."""
+        if self.engine is not None:
+            self.engine.fail(error)
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster of the log; empty while there is no log."""
+        return self.log.notes.identity.cluster_id if self.log is not None else ""
+
+    @property
+    def has_slow_disk(self) -> bool:
+        """Whether commits of the log take too long. A commit that failed is not slow."""
+        return (
+            self.engine is not None
+            and not self.engine.is_failed
+            and self.engine.disk.is_slow(self._loop.time())
+        )
+
+    @property
+    def has_full_disk(self) -> bool:
+        """Whether the disk has no room for new data."""
+        return self.space.is_full or (
+            self.engine is not None and isinstance(self.engine.failure, DiskFull)
+        )
+
+    @property
+    def has_corrupt_data(self) -> bool:
+        """Whether a replica here is corrupt and not replaced yet."""
+        return bool(self.quarantined) or any(one.store.corruption for one in self.shards.all())
+
+    # --- creating and removing replicas -------------------------------------------------------
+
+    def _open_replica(self, shard: int, found: RecoveredShard, engine: Engine) -> Replica:
+        """Add a replica to the engine. Raises `StorageError`; if its database is corrupt, it is in
+        quarantine then."""
+        store = None
+        try:
+            store = self.directory.open_state(shard, found)
+            if store.applied().index > engine.log.last_index(shard):
+                what = f"it lacks entries that shard {shard} has applied"
+                raise StorageCorrupt(engine.log.path, "start", what)
+            replica = self._replica(shard, found, store, engine)
+        except BaseException as error:
+            if isinstance(error, StorageCorrupt) and error.path != engine.log.path:
+                engine.replicas.pop(shard, None)
+                self.quarantined[shard] = [error.path]
+                if store is None:  # an open store reports it itself
+                    self.directory.note_corruption(error)
+            if store is not None:
+                store.close()
+            raise
+        engine.add(replica)
+        return replica
+
+    def _replica(
+        self, shard: int, found: RecoveredShard, store: StateStore, engine: Engine
+    ) -> Replica:
+        """Create a replica from its database and the later entries of the log."""
+        applied = store.applied()
+        machine = read_machine(applied, store.policies())
+        term, vote, commit = found.hard_state
+        group = Group(
+            group_id=shard,
+            replica_id=found.replica_id,
+            seed=int.from_bytes(self._random_bytes(8), "big"),
+            term=term,
+            vote=vote,
+            # The state database can be ahead of the last hard state in the log.
+            commit=max(commit, applied.index),
+            snapshot_index=found.truncated_index,
+            snapshot_term=found.truncated_term,
+            conf_state=applied.conf_state,
+            applied=applied.index,
+            records=found.records,
+            election_ticks=self._options.election_ticks,
+            heartbeat_ticks=self._options.heartbeat_ticks,
+        )
+        return Replica(
+            shard,
+            group,
+            machine,
+            store,
+            applied=applied,
+            loop=self._loop,
+            on_work=engine.queue,
+            on_event=self._on_event,
+            on_storage_error=self.fail,
+            on_compared=self._on_compared,
+            level=self._level,
+            options=self._options,
+            pace=self.pace,
+            space=self.space,
+        )
+
+    async def create_replica(self, shard: int, replica_id: int) -> None:
+        """Create an empty replica, durable when this returns. It does not know its members yet and
+        waits for a snapshot of its leader."""
+        await self.drop_quarantined(shard)
+        engine = self.running_engine()
+        generation = self._random_bytes(4).hex()
+        path = self.directory.state_path(shard, generation)
+        await self._worker.run(lambda: self.directory.create_state(shard, path, b"", 0))
+        hard_state = HardState(0, 0, 0)
+        engine.with_log(lambda log: log.install(shard, replica_id, generation, hard_state, 0, 0))
+        await engine.log_job(lambda log: None)
+        if engine.is_failed:
+            raise engine.failure or AssertionError("an engine fails with a reason")
+        found = RecoveredShard(replica_id, generation, hard_state, 0, 0, [])
+        self._open_replica(shard, found, engine)
+
+    async def drop_replica(self, shard: int, replica_id: int) -> None:
+        """Remove a replica and its files. Does nothing if another replica has taken its place."""
+        engine = self.running_engine()
+        replica = engine.replicas.get(shard)
+        if replica is None or replica.group.replica_id != replica_id:
+            return
+        if replica.group.poisoned or replica.group.last_index:
+            # This node will not apply later purges of the shard.
+            self._on_purge(shard)
+        engine.remove(replica, "This node does not hold that shard any more; try again shortly.")
+        del engine.replicas[shard]
+        engine.with_log(lambda log: log.remove(shard))
+        with suppress(StorageError):
+            await engine.log_job(lambda log: None)
+        await self._close_store(replica)
+        # If the log failed, its row may still name the files. The next start finds both or removes
+        # leftovers.
+        if not engine.is_failed:
+            remove_database(replica.store.path, self.directory.disk)
+
+    async def drop_quarantined(self, shard: int) -> None:
+        """Remove the files of a replica in quarantine, which is no longer a member of its shard."""
+        async with self._releasing:
+            if shard not in self.quarantined:
+                return
+            engine = self.running_engine()
+            engine.with_log(lambda log: log.remove(shard))
+            with suppress(StorageError):
+                await engine.log_job(lambda log: None)
+            if engine.is_failed:
+                return
+            self._on_purge(shard)
+            for path in self.quarantined.pop(shard):
+                remove_database(path, self.directory.disk)
+            if not self.quarantined:
+                self.directory.end_quarantine()
+
+    async def reopen_replica(self, replica: Replica) -> None:
+        """Restart a replica from its data on the disk. It keeps its vote."""
+        engine, shard = self.running_engine(), replica.shard
+        if engine.replicas.get(shard) is not replica:
+            return
+        status = replica.group.status()
+        self._on_purge(shard)
+        engine.remove(replica, "This replica starts over; try again shortly.")
+
+        def keep_vote(log: LogStore) -> None:
+            commit = max(min(status.commit, status.persisted), replica.durable_index)
+            log.truncate(shard, 0, 0, HardState(status.term, status.vote, commit))
+
+        engine.with_log(keep_vote)
+        found: list[RecoveredShard] = []
+        await engine.log_job(lambda log: found.append(log.reread(shard)))
+        await self._close_store(replica)
+        self._open_replica(shard, found[0], engine)
+
+    async def _close_store(self, replica: Replica) -> None:
+        """Close a replica's database after pending maintenance jobs."""
+        async with replica.storing:
+            await self._worker.run(lambda: None)
+            with suppress(StorageCorrupt):  # it is removed, or checked when it is opened
+                replica.store.close()
+
+    # --- snapshots ----------------------------------------------------------------------------
+
+    async def take_snapshot(self, shard: int) -> Snapshot:
+        """Copy a shard's state. The caller discards the copy. The next start removes forgotten
+        ones."""
+        replica = self.shards.replica(shard)
+        path = self.directory.state_path(shard, f"snapshot-{self._random_bytes(4).hex()}")
+        await replica.stored()
+        return await snapshots.take(replica.store, path, self._worker, self.directory.disk)
+
+    def incoming_snapshot(self, manifest: Manifest) -> IncomingSnapshot:
+        """Prepare to receive a snapshot."""
+        path = self.directory.state_path(manifest.shard, self._random_bytes(4).hex())
+        return IncomingSnapshot(manifest, path, self.directory.state_options)
+
+    async def install_snapshot(self, incoming: IncomingSnapshot, replica_id: int) -> None:
+        """Replace this node's replica of a shard by a received snapshot, as replica `replica_id`.
+        One row of the log switches (P6).
+
+        `incoming` has all its chunks. Raises `SnapshotRefused`, with nothing changed, if the
+        content differs from the manifest or is older than the replica's state.
+        """
+        engine, manifest = self.running_engine(), incoming.manifest
+        await self._worker.run(incoming.finish)
+        generation = incoming.path.removesuffix(".db").rpartition("-")[2]
+        old = engine.replicas[manifest.shard]
+        hard_state = HardState(manifest.term, 0, manifest.index)
+        status = old.group.status()
+        if status.replica_id == replica_id:
+            if manifest.index <= old.applied_index:
+                raise SnapshotRefused(
+                    f"shard {manifest.shard} is at entry {old.applied_index}, the snapshot at"
+                    f" {manifest.index}"
+                )
+            if status.term >= manifest.term:
+                # A replica never forgets a vote (I2).
+                hard_state = HardState(status.term, status.vote, manifest.index)
+        incoming.is_named = True
+        if status.last_index:
+            # The snapshot may include a purge of data that is in the log here.
+            self._on_purge(manifest.shard)
+        engine.remove(old, "This replica is being replaced by a snapshot; try again shortly.")
+        engine.with_log(
+            lambda log: log.install(
+                manifest.shard, replica_id, generation, hard_state, manifest.index, manifest.term
+            )
+        )
+        # Comes after the commit that holds the switch.
+        await engine.log_job(lambda log: None)
+        if engine.is_failed:
+            raise engine.failure or AssertionError("an engine fails with a reason")
+        await self._close_store(old)
+        remove_database(old.store.path, self.directory.disk)
+        found = RecoveredShard(
+            replica_id, generation, hard_state, manifest.index, manifest.term, []
+        )
+        replica = self._open_replica(manifest.shard, found, engine)
+        if replica.is_only_voter:
+            replica.group.campaign()

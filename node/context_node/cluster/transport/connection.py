@@ -1,0 +1,409 @@
+"""One end of a connection between two nodes: the handshake, then frames in both directions.
+
+Invariants: frames are sent whole, and control items overtake waiting bulk items. Nothing is
+delivered before the handshake or after a bad frame. Every accepted request ends with a response or
+an error, which shows whether the peer may have read the request.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from typing import cast
+
+from context_node.cluster.transport.frames import (
+    BUSY,
+    WRITE_HIGH_BYTES,
+    WRITE_LOW_BYTES,
+    BadFrame,
+    FrameReader,
+    FrameWriter,
+    Item,
+    Kind,
+    Lanes,
+    PeerBusy,
+    PeerRefused,
+    PeerUnavailable,
+    PendingRequest,
+    TransportCounters,
+    TransportLimits,
+)
+from context_node.cluster.transport.handshake import (
+    Handshake,
+    HandshakeRefused,
+    PeerIdentity,
+    SecretMismatch,
+)
+
+logger = logging.getLogger("contextstore.transport")
+
+TURN_BYTES = 1 << 20
+"""Bytes after which a turn of the event loop stops writing; other frames wait for the next turn."""
+READ_BYTES = 2 * TURN_BYTES
+"""Bytes after which reading pauses for a turn. uvloop would read 8 MB from each socket in one."""
+
+
+class PeerConnection(asyncio.Protocol):
+    """One end of a connection.
+
+    `registry` contains the connection while its socket exists. `admit` is called once there is a
+    socket; it returns a reason to refuse it, or an empty string.
+    """
+
+    def __init__(
+        self,
+        handshake: Handshake,
+        limits: TransportLimits,
+        counters: TransportCounters,
+        registry: "set[PeerConnection]",
+        *,
+        admit: Callable[[], str],
+        on_message: Callable[[PeerIdentity, bytes], None],
+        on_request: Callable[["PeerConnection", int, bytes], None],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.settled: asyncio.Future[None] = self._loop.create_future()
+        """Done when the handshake has ended. `peer` is set if it succeeded."""
+        self.lost: asyncio.Future[None] = self._loop.create_future()
+        """Done when the socket is closed."""
+        self.peer: PeerIdentity | None = None
+        self.why = ""
+        """The reason why the connection was closed."""
+        self.is_closed = False
+        self.is_silent = False
+        """Whether the connection was closed because the peer sent nothing."""
+        self.has_secret_mismatch = False
+        """Whether the handshake failed because the peer did not prove the secret."""
+        self.is_retired = False
+        """See `retire`."""
+        self.handling = 0
+        """Number of the peer's requests that are being handled."""
+        self._handshake = handshake
+        self._limits = limits
+        self._counters = counters
+        self._registry = registry
+        self._admit = admit
+        self._on_message = on_message
+        self._on_request = on_request
+        self._transport: asyncio.Transport
+        self._reader: FrameReader | None = None
+        self._writer: FrameWriter | None = None
+        self._lanes = Lanes(limits.queue_bytes_max)
+        self._pending: dict[int, PendingRequest] = {}
+        self._requests_sent = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._flushing: asyncio.Handle | None = None
+        self._is_paused = False
+        self._has_heard = False
+        self._read_bytes = 0
+        """Since reading last paused."""
+        # Counts ticks instead of time: after a stall of this process, the peer would seem to have
+        # been silent.
+        self._tick_s = limits.keepalive_s / 2
+        self._unsent_ticks = self._unheard_ticks = self._unended_ticks = 0
+
+    @property
+    def roots(self) -> tuple[bytes, ...]:
+        """The keys of the secrets that the peer may prove. Only the proven one, once `peer` is
+        set."""
+        return self._handshake.roots
+
+    # --- sending ------------------------------------------------------------------------------
+
+    def put(
+        self,
+        kind: Kind,
+        payload: bytes,
+        bulk: bool,
+        number: int = 0,
+        pending: PendingRequest | None = None,
+    ) -> bool:
+        """Queue an item. Returns False if the connection is closed or the queue is full."""
+        if (
+            self.is_closed
+            or self._writer is None
+            or len(payload) > self._limits.frame_bytes_max
+            or not self._lanes.put((kind, number, payload), pending, bulk)
+        ):
+            return False
+        # At the end of the turn, so that all its items are sent in one frame.
+        if self._flushing is None:
+            self._schedule_flush()
+        return True
+
+    async def ask(self, payload: bytes, timeout_s: float, bulk: bool) -> bytes:
+        """Send a request and wait for the response. Raises `PeerUnavailable`, `PeerLost` or
+        `PeerRefused`."""
+        pending = PendingRequest(self._loop.create_future())
+        self._requests_sent += 1
+        number = self._requests_sent
+        if not self.put(Kind.REQUEST, payload, bulk, number, pending):
+            self._counters.dropped += 1
+            raise PeerUnavailable(self.why or "the queue to the peer has no room for this request")
+        self._pending[number] = pending
+        timer = self._loop.call_later(
+            timeout_s, pending.fail, f"no response within {timeout_s:g} s"
+        )
+        try:
+            return await pending.response
+        finally:
+            timer.cancel()
+            self._pending.pop(number, None)
+
+    def respond(self, kind: Kind, number: int, payload: bytes) -> None:
+        """Respond to a request of the peer. Large responses go to the bulk lane. If the queue is
+        full, the response is dropped, and the request times out at the peer."""
+        if len(payload) > self._limits.frame_bytes_max:
+            kind, payload = Kind.REJECTION, b"the response is larger than a frame"
+        is_bulk = len(payload) >= WRITE_LOW_BYTES
+        if not self.put(kind, payload, is_bulk, number):
+            self._counters.dropped += 1
+
+    def _schedule_flush(self) -> None:
+        if self._flushing is None and not self._is_paused and not self.is_closed:
+            self._flushing = self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._flushing = None
+        assert self._writer is not None
+        written = 0
+        while (
+            not self._is_paused
+            and not self.is_closed
+            and written < TURN_BYTES
+            and (taken := self._lanes.take())
+        ):
+            items: list[Item] = []
+            for item, pending in taken:
+                if pending is not None:
+                    if pending.response.done():
+                        continue
+                    pending.is_written = True
+                items.append(item)
+            if items:
+                self._counters.items_out += len(items)
+                data = self._writer.frame(items)
+                written += len(data)
+                self._write(data)
+        if self._lanes:
+            self._schedule_flush()
+
+    def _write(self, data: bytes) -> None:
+        if data:
+            self._unsent_ticks = 0
+            self._transport.write(data)
+
+    def pause_writing(self) -> None:
+        self._is_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        if self._lanes:
+            self._schedule_flush()
+
+    # --- receiving ----------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if self.lost.done():
+            self._transport.abort()
+            return
+        if not self.is_closed and (why := self._admit()):
+            self._end(why)
+        self._registry.add(self)
+        if self.is_closed:
+            self._transport.abort()
+            return
+        self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES, low=WRITE_LOW_BYTES)
+        self._timer = self._loop.call_later(self._limits.handshake_timeout_s, self._refuse_late)
+        self._write(self._handshake.start())
+
+    def data_received(self, data: bytes) -> None:
+        if self.is_closed:
+            return
+        self._counters.bytes_in += len(data)
+        self._has_heard = True
+        self._unheard_ticks = 0
+        self._read_bytes += len(data)
+        if self._read_bytes >= READ_BYTES:
+            self._read_bytes = 0
+            self._transport.pause_reading()
+            self._loop.call_soon(self._resume_reading)
+        if self._reader is None:
+            data = self._continue_handshake(data)
+        if self._reader is None or not data:
+            return
+        try:
+            for kind, number, payload in self._reader.feed(data):
+                self._receive(kind, number, payload)
+        except BadFrame as error:
+            self._counters.bad_frames += 1
+            logger.warning(
+                "invalid frame from %s, connection closed: %s",
+                self._name(),
+                error,
+                extra={"event": "peer_frame_invalid"},
+            )
+            self.close(f"invalid frame from the peer: {error}")
+        except Exception as error:
+            self._loop.call_exception_handler(
+                {
+                    "message": "a message of a peer could not be handled",
+                    "exception": error,
+                    "protocol": self,
+                }
+            )
+            self.close("a message could not be handled")
+
+    def _resume_reading(self) -> None:
+        if not self.is_closed:
+            self._transport.resume_reading()
+
+    def _continue_handshake(self, data: bytes) -> bytes:
+        """Process handshake data. Returns the bytes after the handshake."""
+        try:
+            self._write(self._handshake.receive(data))
+        except HandshakeRefused as refused:
+            self.has_secret_mismatch = isinstance(refused, SecretMismatch)
+            self._refuse(str(refused), refused.response)
+            return b""
+        session = self._handshake.session
+        if session is None:
+            return b""
+        self.peer = session.peer
+        self._reader = FrameReader(session.receive_key, self._limits.frame_bytes_max)
+        self._writer = FrameWriter(session.send_key)
+        self._wait_a_tick()
+        self.settled.set_result(None)
+        return session.rest
+
+    def _receive(self, kind: int, number: int, payload: bytes) -> None:
+        # The handler of the previous item may have closed the connection.
+        if self.is_closed or self.peer is None:
+            return
+        self._counters.items_in += 1
+        self._unended_ticks = 0
+        if kind == Kind.MESSAGE:
+            self._on_message(self.peer, payload)
+        elif kind == Kind.REQUEST:
+            self._on_request(self, number, payload)
+        elif kind == Kind.PING:
+            self.put(Kind.PONG, b"", bulk=False)
+        elif kind != Kind.PONG:
+            pending = self._pending.pop(number, None)
+            # None or done: the response is late, and the request has already failed.
+            if pending is None or pending.response.done():
+                return
+            if kind == Kind.RESPONSE:
+                pending.response.set_result(payload)
+            else:
+                pending.response.set_exception(
+                    (PeerBusy if payload == BUSY else PeerRefused)(payload.decode(errors="replace"))
+                )
+
+    # --- life ---------------------------------------------------------------------------------
+
+    def _wait_a_tick(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(self._tick_s, self._tick)
+
+    def _tick(self) -> None:
+        assert self._reader is not None
+        self._wait_a_tick()
+        self._unsent_ticks += 1
+        self._unheard_ticks += 1
+        self._unended_ticks = self._unended_ticks + 1 if self._reader.is_partial else 0
+        if self._unheard_ticks > math.ceil(self._limits.silence_s / self._tick_s):
+            self.is_silent = True
+            self.close(f"the peer sent nothing for {self._limits.silence_s:g} s")
+        elif self._unended_ticks > math.ceil(self._limits.frame_s / self._tick_s):
+            # A corrupted length would otherwise swallow all later frames unnoticed.
+            self.close(f"a frame was incomplete for {self._limits.frame_s:g} s")
+        elif (
+            self.is_retired
+            and self._unsent_ticks >= 2
+            and not (self._pending or self._lanes or self._is_paused)
+        ):
+            self.close("replaced by a newer connection")
+        elif self._unsent_ticks >= 2 and not self._is_paused:
+            self.put(Kind.PING, b"", bulk=False)
+
+    def begin_request(self) -> bool:
+        """Count another request of the peer as being handled, until `end_request`. Returns False,
+        and counts nothing, if there are too many."""
+        if self.handling >= self._limits.requests_max:
+            return False
+        self.handling += 1
+        return True
+
+    def end_request(self) -> None:
+        """The handling of a request has ended."""
+        self.handling -= 1
+
+    def retire(self) -> None:
+        """Close this connection once all its requests have a response. A newer connection replaces
+        it."""
+        self.is_retired = True
+
+    def close(self, why: str) -> None:
+        """Close the connection. Queued frames are not sent, and pending requests fail at once."""
+        if not self.is_closed:
+            self._end(why)
+            if self._timer is not None:
+                self._timer.cancel()
+            if self in self._registry:
+                self._transport.abort()
+
+    def abandon_dial(self, why: str) -> None:
+        """Give up a dial that has no socket yet; the event loop closes the socket. uvloop does not
+        call `connection_lost` then, even after `connection_made`, so `lost` is completed here."""
+        self.close(why)
+        self.connection_lost(None)
+
+    def _refuse_late(self) -> None:
+        self.is_silent = not self._has_heard
+        self._refuse("the handshake took too long")
+
+    def _refuse(self, why: str, response: bytes = b"") -> None:
+        """End a handshake and send `response`. The timer keeps running in case the peer does not
+        read it."""
+        self._counters.handshakes_refused += 1
+        logger.info(
+            "handshake with %s refused: %s", self._name(), why, extra={"event": "handshake_refused"}
+        )
+        self._end(why)
+        if not response:
+            self._transport.abort()
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(self._limits.handshake_timeout_s, self._transport.abort)
+        self._write(response)
+        self._transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if not self.is_closed:
+            self._end("the connection broke" + (f": {exc}" if exc else ""))
+        if self._timer is not None:
+            self._timer.cancel()
+        self._registry.discard(self)
+        if not self.lost.done():
+            self.lost.set_result(None)
+
+    def _end(self, why: str) -> None:
+        self.is_closed = True
+        self.why = why
+        if self._flushing is not None:
+            self._flushing.cancel()
+        for pending in self._pending.values():
+            pending.fail(why)
+        if not self.settled.done():
+            self.settled.set_result(None)
+
+    def _name(self) -> str:
+        return (
+            self.peer.name
+            if self.peer is not None
+            else str(self._transport.get_extra_info("peername"))
+        )

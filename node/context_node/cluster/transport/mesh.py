@@ -1,0 +1,460 @@
+"""The connections between the nodes of a cluster.
+
+Each node dials every other node. Its one-way messages and requests use that connection, and the
+responses come back on it.
+
+Invariants: a frame reaches a handler only from a peer that knows the cluster's secret, complete,
+once, and in the order of its lane. Nothing here blocks or grows without a limit. Every task and
+socket belongs to the `Transport` and has ended when `close` returns. While the secret is being
+changed, nodes with the new secret and nodes without it stay connected: each dials with the newest
+secret that both know.
+"""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from context_node.base.backoff import Backoff
+from context_node.base.security.cluster_secrets import ClusterSecrets
+from context_node.base.security.tls import Credentials
+from context_node.cluster.transport.connection import PeerConnection
+from context_node.cluster.transport.frames import (
+    BUSY,
+    Kind,
+    PeerUnavailable,
+    TransportCounters,
+    TransportLimits,
+)
+from context_node.cluster.transport.handshake import NONCE_BYTES, ROOT, Handshake, PeerIdentity
+
+logger = logging.getLogger("contextstore.transport")
+
+REJECTION_CHARS_MAX = 4096
+
+
+RequestHandler = Callable[[PeerIdentity, bytes], Awaitable[bytes]]
+
+
+class _SecretMismatch(PeerUnavailable):
+    """The peer does not know the secret of this dial."""
+
+
+class _Silent(PeerUnavailable):
+    """The peer's machine accepted the connection, but the peer did not respond."""
+
+
+class Absence(NamedTuple):
+    """Why a node is not connected."""
+
+    why: str = ""
+    is_silent: bool = False
+    """Whether its machine responded, but the node did not: its process stands still."""
+    has_secret_mismatch: bool = False
+    """Whether it did not prove the cluster's secret."""
+
+
+@dataclass(slots=True, eq=False)
+class _Link:
+    """A peer to stay connected to."""
+
+    host: str
+    port: int
+    store: str
+    task: "asyncio.Task[None] | None" = None
+    """Dials the peer."""
+    connection: PeerConnection | None = None
+    """The newest established connection."""
+    retired: PeerConnection | None = None
+    """The connection before it, which may still receive responses."""
+    absence: Absence = field(default_factory=Absence)
+    """Why there was no connection the last time."""
+    outdated: "asyncio.Future[None]" = field(
+        default_factory=lambda: asyncio.get_running_loop().create_future()
+    )
+    """Done when the peer may know a newer secret than that of the connection."""
+
+    def renew(self) -> None:
+        """Replace the connection by one with the newest secret."""
+        if not self.outdated.done():
+            self.outdated.set_result(None)
+
+
+class Transport:
+    """The connections of one node. All callbacks run on the event loop that uses it.
+
+    - `on_message(peer, payload)` receives one-way messages. If it raises, the loop's exception
+      handler is called and the connection closed.
+    - `await on_request(peer, payload)` returns the response. Its exceptions become `PeerRefused` at
+      the peer. It continues if the peer disconnects, because its effects may be needed; `close`
+      cancels it.
+    - `on_peer(node, connected)` reports changes of outgoing connections, until `close`.
+    - `tls`: if set, all connections use TLS with certificates on both ends, in addition to the
+      handshake by secret.
+
+    Call `take_secrets` when `secrets` have changed.
+    """
+
+    def __init__(
+        self,
+        identity: PeerIdentity,
+        secrets: ClusterSecrets,
+        *,
+        random_bytes: Callable[[int], bytes],
+        limits: TransportLimits = TransportLimits(),  # noqa: B008 - it is frozen
+        on_message: Callable[[PeerIdentity, bytes], None],
+        on_request: RequestHandler,
+        on_peer: Callable[[int, bool], None],
+        tls: Credentials | None = None,
+    ) -> None:
+        self.identity = identity
+        self._tls = tls
+        self.limits = limits
+        self.counters = TransportCounters()
+        self._secrets = secrets
+        self._random_bytes = random_bytes
+        self._on_message = on_message
+        self._on_request = on_request
+        self._on_peer = on_peer
+        self._links: dict[int, _Link] = {}
+        self._open: set[PeerConnection] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._server: asyncio.Server | None = None
+        self._is_closing = False
+
+    # --- connections --------------------------------------------------------------------------
+
+    async def listen(self, host: str, port: int) -> int:
+        """Accept connections. Port 0 chooses a free port on the host's first address. Returns the
+        port. Raises `OSError`."""
+        tls = self._tls_options(self._tls.listening if self._tls is not None else None)
+        self._server = await asyncio.get_running_loop().create_server(
+            self._incoming, host, port, **tls
+        )
+        return int(self._server.sockets[0].getsockname()[1])
+
+    def connect(self, node: int, host: str, port: int, store: str) -> None:
+        """Keep one connection to a node until `forget`, with growing, jittered pauses between
+        dials. `store` is the data directory that the node must have, empty for any. May be
+        repeated; a new address or store closes the old connection."""
+        link = self._links.get(node)
+        if self._is_closing or (
+            link is not None and (link.host, link.port, link.store) == (host, port, store)
+        ):
+            return
+        self.forget(node)
+        link = self._links[node] = _Link(host, port, store)
+        link.task = self._own(self._keep(node, link))
+
+    def forget(self, node: int) -> None:
+        """Close the connection to a node and stop dialing it. Pending requests fail at once."""
+        link = self._links.pop(node, None)
+        if link is None:
+            return
+        if link.task is not None:
+            link.task.cancel()
+        for connection in (link.connection, link.retired):
+            if connection is not None:
+                connection.close("the node was forgotten")
+
+    def is_connected(self, node: int) -> bool:
+        """Whether there is a connection to the node."""
+        return self._connection(node) is not None
+
+    def absence(self, node: int) -> Absence:
+        """Why the node was not connected the last time."""
+        link = self._links.get(node)
+        return Absence() if link is None else link.absence
+
+    def _connection(self, node: int) -> PeerConnection | None:
+        link = self._links.get(node)
+        if link is None or link.connection is None or link.connection.is_closed:
+            return None
+        return link.connection
+
+    def take_secrets(self) -> None:
+        """Apply changed secrets: close connections whose secret is no longer accepted, and replace
+        the others by connections with the newest secret."""
+        accepted = self._secrets.keys(ROOT)
+        for connection in tuple(self._open):
+            if not set(connection.roots) <= set(accepted):
+                connection.close("its secret is no longer accepted")
+        for link in self._links.values():
+            link.renew()
+
+    # --- messages and requests ----------------------------------------------------------------
+
+    def send(self, node: int, payload: bytes, *, bulk: bool = False) -> bool:
+        """Send a one-way message, after all others if `bulk`. Never blocks. Returns False if the
+        message was dropped: the node is not connected, its queue is full, or the payload exceeds
+        `frame_bytes_max`."""
+        connection = self._connection(node)
+        if connection is not None and connection.put(Kind.MESSAGE, payload, bulk):
+            return True
+        self.counters.dropped += 1
+        return False
+
+    async def request(
+        self, node: int, payload: bytes, timeout_s: float, *, bulk: bool = False
+    ) -> bytes:
+        """Send a request to a connected node and return the response. Raises `PeerUnavailable`,
+        `PeerLost` or `PeerRefused`."""
+        connection = self._connection(node)
+        if connection is None:
+            raise PeerUnavailable(f"node {node} is not connected")
+        return await connection.ask(payload, timeout_s, bulk)
+
+    async def request_address(
+        self, host: str, port: int, payload: bytes, timeout_s: float
+    ) -> bytes:
+        """Send a request to an address, on a separate connection. `timeout_s` covers dial and
+        request. Raises as `request`."""
+        loop = asyncio.get_running_loop()
+        until = loop.time() + timeout_s
+        try:
+            async with asyncio.timeout_at(until):
+                connection = await self._dial(host, port, "")
+        except TimeoutError:
+            raise PeerUnavailable(f"cannot reach {host}:{port} within {timeout_s:g} s") from None
+        try:
+            return await connection.ask(payload, until - loop.time(), False)
+        finally:
+            connection.close("the request has ended")
+
+    # --- dialing ------------------------------------------------------------------------------
+
+    async def _keep(self, node: int, link: _Link) -> None:
+        loop = asyncio.get_running_loop()
+        backoff = Backoff(self.limits.reconnect_min_s, self.limits.reconnect_max_s)
+        retry = 0
+        while True:
+            try:
+                connection = await self._dial(link.host, link.port, link.store)
+            except PeerUnavailable as error:
+                if str(error) != link.absence.why:
+                    logger.warning(
+                        "cannot connect to node %d: %s",
+                        node,
+                        error,
+                        extra={"event": "peer_unreachable"},
+                    )
+                link.absence = Absence(
+                    str(error), isinstance(error, _Silent), isinstance(error, _SecretMismatch)
+                )
+            else:
+                began = loop.time()
+                link.connection = connection
+                self._notify(node, True)
+                try:
+                    connection = await self._hold(link, connection)
+                finally:
+                    link.connection.close("the connection is no longer needed")
+                    link.absence = Absence(connection.why, connection.is_silent)
+                    self._notify(node, False)
+                logger.warning(
+                    "lost the connection to node %d: %s",
+                    node,
+                    link.absence.why,
+                    extra={"event": "peer_lost"},
+                )
+                # The pause keeps growing for a peer that accepts connections only to drop them.
+                if loop.time() - began >= self.limits.reconnect_max_s:
+                    retry = 0
+            share = int.from_bytes(self._random_bytes(2), "little") / 65536
+            await asyncio.sleep(backoff.pause_s(retry, share))
+            retry += 1
+
+    async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
+        """Return the link's connection when it is lost. If there is a newer secret, a new
+        connection replaces the old one before that one closes, so that no message is lost."""
+        while True:
+            # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.
+            await asyncio.wait(
+                {connection.lost, link.outdated}, return_when=asyncio.FIRST_COMPLETED
+            )
+            if connection.lost.done():
+                return connection
+            link.outdated = asyncio.get_running_loop().create_future()
+            newest = self._secrets.keys(ROOT)[0]
+            if connection.roots == (newest,):
+                continue
+            try:
+                newer = await self._dial_by(newest, link.host, link.port, link.store)
+            except PeerUnavailable:
+                # The peer does not know the newest secret yet. Once it does, its own dial shows it.
+                continue
+            connection.retire()
+            link.connection, link.retired = newer, connection
+            connection = newer
+
+    async def _dial(self, host: str, port: int, store: str) -> PeerConnection:
+        """Connect with the newest secret that the peer knows too. Raises `PeerUnavailable`."""
+        *newer, oldest = self._secrets.keys(ROOT)
+        for root in newer:
+            try:
+                return await self._dial_by(root, host, port, store)
+            except _SecretMismatch:
+                continue
+        return await self._dial_by(oldest, host, port, store)
+
+    async def _dial_by(self, root: bytes, host: str, port: int, store: str) -> PeerConnection:
+        """Connect and finish the handshake with the secret of `root`. Raises `PeerUnavailable`."""
+        if self._is_closing:
+            raise PeerUnavailable("this node is closing its connections")
+        connection = self._new_connection((root,), store)
+        try:
+            async with asyncio.timeout(self.limits.handshake_timeout_s):
+                tls = self._tls_options(self._tls.to_peers if self._tls is not None else None)
+                if tls:
+                    # Ends before the timeout around it, which would hide that the machine responds.
+                    tls["ssl_handshake_timeout"] *= 0.8
+                await asyncio.get_running_loop().create_connection(
+                    lambda: connection, host, port, **tls
+                )
+        except (OSError, ValueError, OverflowError) as error:
+            # `ValueError` and `OverflowError`: an invalid host name or port.
+            connection.abandon_dial("not reached")
+            # The event loop raises this one if the TLS handshake takes too long.
+            kind = _Silent if isinstance(error, ConnectionAbortedError) else PeerUnavailable
+            raise kind(f"cannot reach {host}:{port}: {str(error) or 'no response'}") from None
+        except BaseException:
+            connection.abandon_dial("the connection is no longer needed")
+            raise
+        try:
+            await asyncio.shield(connection.settled)
+        except BaseException:
+            connection.close("the connection is no longer needed")
+            raise
+        if connection.is_closed:
+            kind = PeerUnavailable
+            if connection.has_secret_mismatch:
+                kind = _SecretMismatch
+            elif connection.is_silent:
+                kind = _Silent
+            raise kind(f"{host}:{port}: {connection.why}")
+        if root not in self._secrets.keys(ROOT):
+            connection.close("its secret is no longer accepted")
+            raise PeerUnavailable("the cluster's secret changed during the handshake")
+        return connection
+
+    def _tls_options(self, context: ssl.SSLContext | None) -> dict[str, Any]:
+        return (
+            {}
+            if context is None
+            else {"ssl": context, "ssl_handshake_timeout": self.limits.handshake_timeout_s}
+        )
+
+    def _notify(self, node: int, is_connected: bool) -> None:
+        if self._is_closing:
+            return
+        try:
+            self._on_peer(node, is_connected)
+        except Exception as error:
+            # The callback failed, but the connection works.
+            self._report_error("the callback for a changed connection failed", error)
+
+    # --- listening ----------------------------------------------------------------------------
+
+    def _admit(self, is_incoming: bool) -> str:
+        # Checked once the socket exists: `close` may have begun since the connection was created.
+        if self._is_closing:
+            return "this node is closing its connections"
+        if (
+            is_incoming
+            and sum(connection.peer is None for connection in self._open)
+            >= self.limits.handshakes_max
+        ):
+            self.counters.handshakes_refused += 1
+            return "too many handshakes are under way"
+        return ""
+
+    def _incoming(self) -> PeerConnection:
+        connection = self._new_connection(self._secrets.keys(ROOT), None)
+        connection.settled.add_done_callback(lambda _: self._compare_secrets(connection))
+        return connection
+
+    def _compare_secrets(self, connection: PeerConnection) -> None:
+        """Another node has dialed this one. If it used a different secret than the connection to
+        it, replace that connection."""
+        link = self._links.get(connection.peer.node) if connection.peer is not None else None
+        if (
+            link is not None
+            and link.connection is not None
+            and link.connection.roots != connection.roots
+        ):
+            link.renew()
+
+    def _new_connection(self, roots: tuple[bytes, ...], expects: str | None) -> PeerConnection:
+        return PeerConnection(
+            Handshake(self.identity, roots, self._random_bytes(NONCE_BYTES), expects),
+            self.limits,
+            self.counters,
+            self._open,
+            admit=lambda: self._admit(expects is None),
+            on_message=self._on_message,
+            on_request=self._take_request,
+        )
+
+    def _take_request(self, connection: PeerConnection, number: int, payload: bytes) -> None:
+        if connection.begin_request():
+            self._own(self._handle(connection, number, payload))
+        else:
+            connection.respond(Kind.REJECTION, number, BUSY)
+
+    async def _handle(self, connection: PeerConnection, number: int, payload: bytes) -> None:
+        assert connection.peer is not None
+        try:
+            kind, body = Kind.RESPONSE, await self._on_request(connection.peer, payload)
+        except Exception as error:
+            logger.warning(
+                "a request of %s failed: %s",
+                connection.peer.name,
+                type(error).__name__,
+                extra={"event": "peer_request_failed"},
+            )
+            kind, body = (
+                Kind.REJECTION,
+                (str(error) or type(error).__name__)[:REJECTION_CHARS_MAX].encode(errors="replace"),
+            )
+        finally:
+            connection.end_request()
+        connection.respond(kind, number, body)
+
+    # --- life ---------------------------------------------------------------------------------
+
+    def _own(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._disown)
+        return task
+
+    def _disown(self, task: "asyncio.Task[None]") -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._report_error("a task of the transport failed", error)
+
+    def _report_error(self, message: str, error: BaseException) -> None:
+        asyncio.get_running_loop().call_exception_handler({"message": message, "exception": error})
+
+    async def close(self) -> None:
+        """Close all connections and cancel the handlers of requests, which therefore must not call
+        this. Queued frames are not sent. May be repeated."""
+        self._is_closing = True
+        if self._server is not None:
+            self._server.close()
+            # The sockets accepted last become connections within two turns. They must be closed
+            # too.
+            for _ in range(3):
+                await asyncio.sleep(0)
+        for node in tuple(self._links):
+            self.forget(node)
+        while self._tasks or self._open:
+            for task in self._tasks:
+                task.cancel()
+            for connection in tuple(self._open):
+                connection.close("this node is closing its connections")
+            await asyncio.wait({*self._tasks, *(connection.lost for connection in self._open)})
+        if self._server is not None:
+            await self._server.wait_closed()
