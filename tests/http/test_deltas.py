@@ -16,13 +16,13 @@ import pytest
 from context_node import tokens
 from context_node.base.config.settings import HttpLimits
 from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.local_history import hot_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.messages.cuts import all_cuts
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.appends import deltas
 from context_node.service.appends.deltas import Deltas
-from context_node.service.history import hot_rows
 from context_node.state.shard.commands import encode_command
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
 from context_node.state.window.items import info_decoder

@@ -28,8 +28,8 @@ from context_node.archive.rows import (
     message_row,
 )
 from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.local_history import hot_history, hot_rows, patched_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.service.history import hot_history, hot_rows, patched_rows
 from context_node.state.api.patched_metadata import row_bytes
 from context_node.state.shard.commands import Archived
 from context_node.state.shard.context import (

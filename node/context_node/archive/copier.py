@@ -18,10 +18,10 @@ from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.archive.postgres import Postgres
 from context_node.archive.rows import ArchivedContext
 from context_node.backup.destination import Destination
+from context_node.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.services import ServiceHealth
-from context_node.service.files.files import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.state.api.errors import ApiError, Unprocessable, accepted
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.state.shard.context import Context, archived_upto

@@ -7,21 +7,22 @@ boundary is a single seq. A read that needs no trimmed message never waits for t
 Patches of a message's metadata are stored apart, and `with_patches` lays them over what was read.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 import msgspec
 
 from context_node import formats
 from context_node.admission.scheduler import next_slice
+from context_node.cluster.replication.local_history import ROWS_PER_QUERY, hot_history
 from context_node.cluster.replication.replica import Replica
 from context_node.messages.parts import encode_json
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
-from context_node.state.api.patched_metadata import NO_MEMBERS, PatchedRow, overlaid
+from context_node.state.api.patched_metadata import NO_MEMBERS, overlaid
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import StoredMessage
-from context_node.state.shard.context import SEQ_MASK, BodyRow, Context
+from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import all_redacted
 from context_node.state.shard.hiding import spans
 from context_node.state.shard.shard_state import not_found
@@ -30,11 +31,6 @@ from context_node.state.window.ranges import Range
 ROWS_PER_READ = 100
 """Maximum number of messages in one read from the archive, which ends early if they are large."""
 
-ROWS_PER_QUERY = 8
-"""The same for the state database. Each may have a MiB, and the event loop unpacks them."""
-
-SMALL_QUERY_BYTES = 64 << 10
-"""Size of a query's messages below which the next query of a page reads more."""
 
 HIDDEN = b',"hidden":true}'
 """The end of a message's JSON in reads, while it is hidden."""
@@ -162,62 +158,6 @@ class HistoryReader:
             return []
         # The archive may not know of an erasure yet.
         return all_redacted(found, present.meta.history.erasures)
-
-
-def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:
-    """Messages [first, last] with their `Info`. None may be trimmed."""
-    tail_from = context.tail_from
-    stored_last = min(last, tail_from - 1)
-    while first <= stored_last:
-        high = min(first + ROWS_PER_QUERY - 1, stored_last)
-        for row in replica.store.messages(context.ordinal, [(first, high)]):
-            yield StoredMessage(*row)
-        first = high + 1
-    for seq in range(first, last + 1):
-        _, body, info = context.tail[seq - tail_from]
-        yield StoredMessage(seq, body, info)
-
-
-def hot_history(
-    replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
-) -> Iterator[BodyRow]:
-    """Messages [first, last] as (seq, body): stored ones from the database, the newest from memory.
-    None may be trimmed."""
-    tail_from = context.tail_from
-    fresh = [
-        (seq, context.tail[seq - tail_from][1]) for seq in range(max(first, tail_from), last + 1)
-    ]
-    stored_last = min(last, tail_from - 1)
-    if descending:
-        yield from reversed(fresh)
-    count = 1  # A reader of large messages often takes only one.
-    while first <= stored_last:
-        rows = replica.store.page(context.ordinal, first, stored_last, count, descending)
-        yield from rows
-        first, stored_last = (
-            (first, stored_last - count) if descending else (first + count, stored_last)
-        )
-        if sum([len(body) for _, body in rows]) < SMALL_QUERY_BYTES:
-            count = min(4 * count, ROWS_PER_QUERY)
-    if not descending:
-        yield from fresh
-
-
-def patched_rows(
-    replica: Replica,
-    context: Context,
-    first: int = 1,
-    last: int = SEQ_MASK,
-    after_revision: int = 0,
-) -> Mapping[int, PatchedRow]:
-    """By seq, the present rows of the messages [first, last] that changed after a revision."""
-    stored = replica.store.patched_rows(context.ordinal, first, last, after_revision)
-    pending = replica.machine.changes.patched.get(context.ordinal, {})
-    return stored | {
-        seq: row
-        for seq, row in pending.items()
-        if first <= seq <= last and row.revision > after_revision
-    }
 
 
 def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterable[BodyRow]:

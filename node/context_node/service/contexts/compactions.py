@@ -12,11 +12,11 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_slices, next_slice, reserve_memory
+from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
 from context_node.formats import PARTS
 from context_node.messages.parts import encode_json, shown_part
 from context_node.service.contexts.writes import Writes
-from context_node.service.history import ROWS_PER_QUERY
 from context_node.service.lookups import (
     find_with_memory,
     model_members,

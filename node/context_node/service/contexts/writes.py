@@ -17,11 +17,11 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, reserve_memory
+from context_node.cluster.replication.local_history import patched_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.messages.parts import encode_json
 from context_node.service.contexts.calibration import reported_extra
 from context_node.service.contexts.settings import ContextSettings
-from context_node.service.history import patched_rows
 from context_node.service.lookups import (
     describe_context,
     find_context,

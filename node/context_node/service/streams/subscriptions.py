@@ -24,10 +24,11 @@ import msgspec
 
 from context_node import formats
 from context_node.admission.streams import StreamMemory
+from context_node.cluster.replication.local_history import hot_history, hot_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.messages.file_stubs import SIGN, may_have_files
 from context_node.messages.parts import encode_json
-from context_node.service.history import HistoryReader, hot_history, hot_rows, with_patches
+from context_node.service.history import HistoryReader, with_patches
 from context_node.state.api.errors import CursorAhead, Unavailable
 from context_node.state.api.views import Frame
 from context_node.state.shard.branches import count_in

@@ -18,6 +18,7 @@ from typing import TypeVar
 from context_node.admission.scheduler import gather_all, take_turn
 from context_node.backup import catalog, pages
 from context_node.backup.errors import BackupRefused
+from context_node.backup.file_contents import is_corrupt_file
 from context_node.backup.format import Restored
 from context_node.backup.pages import Origin
 from context_node.backup.resharding import cluster_id_in
@@ -25,7 +26,7 @@ from context_node.backup.row_checks import check_policy
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.contexts.writes import Writes, purge_all
-from context_node.service.files.files import Files, is_corrupt_file
+from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
 from context_node.service.policies import NamedPolicies, check_numbers, check_total_size

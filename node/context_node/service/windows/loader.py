@@ -17,9 +17,10 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
+from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
 from context_node.messages.parts import RESULT
-from context_node.service.history import ROWS_PER_QUERY, HistoryReader
+from context_node.service.history import HistoryReader
 from context_node.service.preparation import tools_in_force
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.refills import Wanted
