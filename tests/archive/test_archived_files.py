@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.archive import copier
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.archive import copier
 from context_node.state.api.requests import Fork
 from support.archive.archive_calls import query
 from support.archive.archived_nodes import archived_node

@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from context_node.archive.postgres import Postgres
+from context_node.jobs.archive.postgres import Postgres
 from context_node.state.api.requests import PutContext
 from support.api.service_calls import append
 from support.archive.archive_rows import query

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from context_node.archive import archiver as archiving
-from context_node.archive.archiver import BATCHES_AT_ONCE, Archiver
-from context_node.archive.batches import Backlog
-from context_node.archive.copier import LedShard, TurnResult
-from context_node.archive.errors import ArchiveError
-from context_node.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.base.backoff import Backoff
 from context_node.base.config.settings import ArchiverOptions
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.jobs.archive import archiver as archiving
+from context_node.jobs.archive.archiver import BATCHES_AT_ONCE, Archiver
+from context_node.jobs.archive.batches import Backlog
+from context_node.jobs.archive.copier import LedShard, TurnResult
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.rows import ArchivedContext, ArchivedMessage
 from context_node.state.shard.shard_state import Event
 from context_node.storage.databases.audit import NumberedEvent
 from support.machine.waiting import until

@@ -6,8 +6,8 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from context_node.backup.catalog import find_backup
-from context_node.backup.offline.repair import LOST_TEXT
+from context_node.jobs.backup.catalog import find_backup
+from context_node.jobs.backup.offline.repair import LOST_TEXT
 from context_node.state.api.requests import Fork, PutContext
 from support.api.service_calls import append, history, message_texts
 from support.archive.archived_nodes import archived_node

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.archive.batches import Backlog, Batch, BatchLimits, next_batch
+from context_node.jobs.archive.batches import Backlog, Batch, BatchLimits, next_batch
 
 
 def meta(last_seq: int, archived_seq: int) -> SimpleNamespace:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.archive.errors import ArchiveError
+from context_node.jobs.archive.errors import ArchiveError
 from context_operator.credentials.certificates import issue, make_authority
 from support.archive.archive_rows import CLUSTER, archive
 from support.archive.postgres import NOBODY, NOT_DURABLE, PostgresServer, postgres_server

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from context_node.archive import cold as cold_reads
-from context_node.archive.cold import WAITING_MAX, ColdReads
-from context_node.archive.errors import ArchiveError
-from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.archive.rows import ArchivedContext, column_values, message_row
+from context_node.jobs.archive import cold as cold_reads
+from context_node.jobs.archive.cold import WAITING_MAX, ColdReads
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
+from context_node.jobs.archive.rows import ArchivedContext, column_values, message_row
 from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.state.api.requests import Compact, PolicyChoice, PutContext, ReadWindow
 from context_node.state.shard.commands import StoredMessage

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from context_node.archive.batches import Backlog
 from context_node.cluster.nodes.status.overview import combined_archive
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.services import CONNECTING, HEALTHY, ServiceView, combined_services
+from context_node.jobs.archive.batches import Backlog
 from support.api.cluster_calls import call
 from support.archive.archive_calls import QUICK, append, history, metric
 from support.archive.postgres import PostgresServer

@@ -7,8 +7,8 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from context_node.archive.errors import ArchiveError
-from context_node.archive.postgres import Postgres, PostgresOptions
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from context_node.state.api.requests import PolicyChoice, PutContext
 from support.api.service_calls import append
 from support.archive.archive_calls import query

@@ -7,10 +7,10 @@ import asyncpg
 import msgspec
 import pytest
 
-from context_node.archive.batches import BatchLimits
-from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
-from context_node.archive.postgres import ROWS_AT_ONCE, Postgres
-from context_node.archive.rows import fits_jsonb, joined_columns
+from context_node.jobs.archive.batches import BatchLimits
+from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing
+from context_node.jobs.archive.postgres import ROWS_AT_ONCE, Postgres
+from context_node.jobs.archive.rows import fits_jsonb, joined_columns
 from support.archive.archive_rows import (
     CLUSTER,
     archive,

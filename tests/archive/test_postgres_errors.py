@@ -6,10 +6,10 @@ import ssl
 import asyncpg
 import pytest
 
-from context_node.archive import schema
-from context_node.archive.connections import uri_errors
-from context_node.archive.errors import ArchiveError, archive_errors
-from context_node.archive.postgres import Postgres, PostgresOptions
+from context_node.jobs.archive import schema
+from context_node.jobs.archive.connections import uri_errors
+from context_node.jobs.archive.errors import ArchiveError, archive_errors
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from support.archive.archive_rows import (
     CLUSTER,
     archive,

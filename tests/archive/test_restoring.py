@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from context_node.archive import schema
+from context_node.jobs.archive import schema
 from support.api.cluster_calls import call
 from support.archive.archive_calls import query
 from support.archive.postgres import PostgresServer

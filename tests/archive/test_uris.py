@@ -7,9 +7,9 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from context_node.archive.connections import NOT_ASKED, read_file, unchecked_hosts, usable
-from context_node.archive.errors import ArchiveError
-from context_node.archive.postgres import Postgres, PostgresOptions
+from context_node.jobs.archive.connections import NOT_ASKED, read_file, unchecked_hosts, usable
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from support.archive.archive_calls import QUICK, metric
 from support.archive.postgres import PostgresServer
 from support.machine.waiting import wait_until

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from context_node.embeddings.store import remove_vectors
+from context_node.jobs.embeddings.store import remove_vectors
 from support.api.service_calls import append
 from support.archive.archived_nodes import archived_node
 from support.machine.embedding_models import topic_model
@@ -18,7 +18,7 @@ def test_lost_vectors_of_trimmed_messages_are_computed_from_the_archive(
     tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-    monkeypatch.setattr("context_node.embeddings.indexer.RESCAN_S", 0.05)
+    monkeypatch.setattr("context_node.jobs.embeddings.indexer.RESCAN_S", 0.05)
     first, second = asyncio.run(search_in_two_lives(tmp_path, dsn))
     assert first == second
     assert [hit.snippet for hit in second.results] == ["Our terrier barks."]

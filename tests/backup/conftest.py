@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup import pages
+from context_node.jobs.backup import pages
 from context_node.service.transfer import backups
 from support.nodes.in_process import NodeLife, call_with_node, life
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.pages import Query, RowsQuery
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.pages import Query, RowsQuery
 from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS

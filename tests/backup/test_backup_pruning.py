@@ -10,15 +10,15 @@ import msgspec
 import pytest
 from obstore.store import MemoryStore
 
-from context_node.backup import catalog
-from context_node.backup.catalog import check_backup, find_backup, list_entries, survey
-from context_node.backup.creation import NameTaken
-from context_node.backup.destination import Destination, FileInfo, open_destination
-from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
-from context_node.backup.format import Manifest, Versions, encode_manifest
-from context_node.backup.layers import read_rows
-from context_node.backup.pages import Query, RowsQuery
-from context_node.backup.pruning import ABANDONED_MS, Retention, prune
+from context_node.jobs.backup import catalog
+from context_node.jobs.backup.catalog import check_backup, find_backup, list_entries, survey
+from context_node.jobs.backup.creation import NameTaken
+from context_node.jobs.backup.destination import Destination, FileInfo, open_destination
+from context_node.jobs.backup.errors import BackupDamaged, BackupFailed, BackupRefused
+from context_node.jobs.backup.format import Manifest, Versions, encode_manifest
+from context_node.jobs.backup.layers import read_rows
+from context_node.jobs.backup.pages import Query, RowsQuery
+from context_node.jobs.backup.pruning import ABANDONED_MS, Retention, prune
 from support.api.service_calls import append
 from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
 from support.machine.effort import examples

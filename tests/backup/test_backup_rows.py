@@ -9,13 +9,13 @@ from pathlib import Path
 import apsw
 import pytest
 
-from context_node.backup import creation, layers, pages
-from context_node.backup.catalog import list_entries
-from context_node.backup.creation import Creation
-from context_node.backup.errors import BackupFailed
-from context_node.backup.layers import read_policies
-from context_node.backup.pages import ArchivedQuery, Query, RowsQuery
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup import creation, layers, pages
+from context_node.jobs.backup.catalog import list_entries
+from context_node.jobs.backup.creation import Creation
+from context_node.jobs.backup.errors import BackupFailed
+from context_node.jobs.backup.layers import read_policies
+from context_node.jobs.backup.pages import ArchivedQuery, Query, RowsQuery
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PutContext, PutPolicy
 from context_node.state.shard.cluster_state import ClusterState

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.creation import Creation
-from context_node.backup.errors import BackupRefused
-from context_node.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
-from context_node.backup.offline.survivors import open_survivors
-from context_node.backup.pages import Origin
 from context_node.cli.backup.creation import FileSource
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.creation import Creation
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.offline.repair import LOST_FILE_TEXT, LOST_TEXT, Repair
+from context_node.jobs.backup.offline.survivors import open_survivors
+from context_node.jobs.backup.pages import Origin
 from context_node.raft import ConfState
 from context_node.state.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
 from context_node.state.shard.commands import (

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from msgspec.structs import replace
 
-from context_node.backup.resharding import plan_restore
-from context_node.backup.row_checks import check_rewrite, parse_record, read_message
+from context_node.jobs.backup.resharding import plan_restore
+from context_node.jobs.backup.row_checks import check_rewrite, parse_record, read_message
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Compact, Fork, PutContext, Usage
 from context_node.state.shard.audit import NO_ACTOR

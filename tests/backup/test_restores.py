@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.catalog import list_entries, manifest_path, newest_of_clusters
-from context_node.backup.destination import Destination
-from context_node.backup.format import Manifest
-from context_node.backup.resharding import plan_restore, restore_id
+from context_node.jobs.backup.catalog import list_entries, manifest_path, newest_of_clusters
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.resharding import plan_restore, restore_id
 from context_node.service.transfer import backups
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import (

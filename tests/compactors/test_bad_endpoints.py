@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from context_node.compactors import runner
+from context_node.jobs.summaries import runner
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import (
     Asked,

@@ -1,6 +1,6 @@
 """A configuration that keeps failing is paused, and tried again."""
 
-from context_node.compactors.runner import CIRCUIT_BACKOFF, FAILURES_MAX, FORGOTTEN_S, Circuits
+from context_node.jobs.summaries.runner import CIRCUIT_BACKOFF, FAILURES_MAX, FORGOTTEN_S, Circuits
 
 
 def open_circuit(circuits: Circuits, config: str) -> None:

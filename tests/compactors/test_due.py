@@ -1,7 +1,7 @@
 """The contexts that wait for a compactor, without a node."""
 
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.compactors.scheduler import DueContexts, Key
+from context_node.jobs.summaries.scheduler import DueContexts, Key
 
 
 def test_contexts_that_wait_for_a_slot_are_ready_in_order_when_their_endpoint_has_one() -> None:

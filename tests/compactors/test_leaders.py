@@ -10,8 +10,8 @@ import pytest
 from aiohttp import web
 
 from context_node.base.config.settings import CompactorOptions
-from context_node.compactors.runner import Compactors
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.summaries.runner import Compactors
 from context_node.state.api.requests import (
     PolicyChoice,
     PutContext,

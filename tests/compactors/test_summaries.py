@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from context_node.compactors.replacements import to_transcript
+from context_node.jobs.summaries.replacements import to_transcript
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint, json_responder
 from support.disks.stored_text import files_with

@@ -9,7 +9,7 @@ from aiohttp import web
 from context_node.base.backoff import Backoff
 from context_node.base.security.api_keys import create_key
 from context_node.base.security.key_format import Scope
-from context_node.compactors import runner
+from context_node.jobs.summaries import runner
 from support.api.cluster_calls import call
 from support.compactors.compacting_node import CompactingNode, compacting_node
 from support.compactors.endpoints import Asked, Responder, chat, endpoint, json_responder

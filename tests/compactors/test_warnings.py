@@ -8,8 +8,8 @@ import pytest
 from aiohttp import web
 
 from context_node.base.backoff import Backoff
-from context_node.compactors import runner
 from context_node.control.admin.client import AdminClient
+from context_node.jobs.summaries import runner
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import Asked, chat, endpoint, json_responder
 from support.machine.waiting import until

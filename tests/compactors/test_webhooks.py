@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.compactors.calls import RunError
-from context_node.compactors.replacements import decode_secret, signature
+from context_node.jobs.summaries.calls import RunError
+from context_node.jobs.summaries.replacements import decode_secret, signature
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import endpoint, json_responder, silence
 from support.machine.waiting import until

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from context_node.backup.row_checks import parse_record
+from context_node.jobs.backup.row_checks import parse_record
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.checks import window_basis
 from context_node.state.shard.branches import Tree, seqs_in

@@ -6,8 +6,8 @@ from urllib.parse import quote
 import pytest
 
 from context_node.base.config.settings import EmbeddingOptions
-from context_node.compactors.calls import RunError
-from context_node.embeddings.model import LocalModel
+from context_node.jobs.embeddings.model import LocalModel
+from context_node.jobs.summaries.calls import RunError
 from support.nodes.clusters import until
 from support.nodes.in_process import served
 

@@ -8,9 +8,9 @@ from urllib.parse import quote
 import pytest
 
 from context_node.base.backoff import Backoff
-from context_node.embeddings import indexer
-from context_node.embeddings.model import MISSES_MAX, quantised
-from context_node.embeddings.store import FILE_NAME
+from context_node.jobs.embeddings import indexer
+from context_node.jobs.embeddings.model import MISSES_MAX, quantised
+from context_node.jobs.embeddings.store import FILE_NAME
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.machine.embedding_models import TopicModel, topic_model

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.errors import AccessDenied, BackupError
 from context_node.base.config.settings import Settings
+from context_node.jobs.backup.errors import AccessDenied, BackupError
 from context_node.server.options import node_options
 from context_node.service.files import bucket
 from support.machine.waiting import until

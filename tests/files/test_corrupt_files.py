@@ -10,11 +10,11 @@ from uuid import uuid4
 import aiohttp
 import pytest
 
-from context_node.backup.catalog import list_entries
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.format import CorruptFile
 from context_node.base.config.settings import ScrubOptions
 from context_node.control.health.conditions import NodeCondition
+from context_node.jobs.backup.catalog import list_entries
+from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.format import CorruptFile
 from context_node.state.api.errors import Unavailable
 from context_node.state.shard.file_state import CHUNK_BYTES
 from support.backups.backed_up_nodes import back_up, in_memory

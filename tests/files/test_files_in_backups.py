@@ -5,14 +5,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from context_node.backup.creation import Creation
-from context_node.backup.destination import Destination
-from context_node.backup.format import Manifest
-from context_node.backup.layers import read_batches, read_rows
-from context_node.backup.offline.survivors import open_survivors
-from context_node.backup.pages import Origin
-from context_node.backup.resharding import plan_restore, restore_id
 from context_node.cli.backup.creation import FileSource
+from context_node.jobs.backup.creation import Creation
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.layers import read_batches, read_rows
+from context_node.jobs.backup.offline.survivors import open_survivors
+from context_node.jobs.backup.pages import Origin
+from context_node.jobs.backup.resharding import plan_restore, restore_id
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.requests import Fork
 from support.api.service_calls import append

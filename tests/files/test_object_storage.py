@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.destination import Destination, open_destination
+from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.service.files import files as file_operations
 from context_node.service.files.upkeep import object_name
 from context_node.state.api.errors import Unavailable

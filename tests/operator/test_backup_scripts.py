@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from context_node.backup.catalog import survey
-from context_node.backup.destination import open_destination
+from context_node.jobs.backup.catalog import survey
+from context_node.jobs.backup.destination import open_destination
 from context_operator.planning import backup_status, job_state
 from context_operator.resources import backup_jobs
 from context_operator.resources.spec import parse_cluster

@@ -12,10 +12,10 @@ import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from context_node.backup import erasures
-from context_node.backup.errors import BackupFailed
 from context_node.cli.backup import creation, restorer
 from context_node.cli.commands import main
+from context_node.jobs.backup import erasures
+from context_node.jobs.backup.errors import BackupFailed
 from context_node.service.transfer import backups
 from context_node.state.api.errors import Unavailable
 from context_node.state.shard.audit import NO_ACTOR, Actor, AuditEvent, AuditFilter

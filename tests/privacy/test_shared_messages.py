@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.backup.pages import Query, RowsQuery
+from context_node.jobs.backup.pages import Query, RowsQuery
 from context_node.service.transfer import backups
 from context_node.state.api.requests import Fork
 from support.api.service_calls import append

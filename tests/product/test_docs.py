@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from context_node.compactors.replacements import read_replacement
 from context_node.http.responses import ERROR_STATUS
+from context_node.jobs.summaries.replacements import read_replacement
 from support.api.cluster_calls import download, send
 from support.machine.missing import skip_outside_ci
 from support.machine.ports import free_port

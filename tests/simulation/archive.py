@@ -12,9 +12,9 @@ from random import Random
 
 import msgspec
 
-from context_node.archive.errors import ArchiveError, Fenced, MessagesMissing
-from context_node.archive.postgres import Postgres
-from context_node.archive.rows import ArchivedContext, ArchivedMessage, message_data
+from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing
+from context_node.jobs.archive.postgres import Postgres
+from context_node.jobs.archive.rows import ArchivedContext, ArchivedMessage, message_data
 from context_node.state.shard.commands import NoteArchived, StoredMessage
 from context_node.state.shard.shard_state import ShardState
 from context_node.state.window.extents import held_ranges

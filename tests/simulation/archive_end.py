@@ -4,9 +4,9 @@ import asyncio
 
 import msgspec
 
-from context_node.archive.batches import BatchLimits
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.archive.batches import BatchLimits
 from context_node.service.history import HIDDEN
 from context_node.state.api.errors import ApiError, ContextNotFound
 from context_node.state.api.requests import Append

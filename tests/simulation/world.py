@@ -16,8 +16,6 @@ from typing import Any
 import msgspec
 
 from context_node import _native
-from context_node.archive.archiver import Archiver
-from context_node.archive.cold import ColdReads
 from context_node.base.config.settings import (
     ArchiverOptions,
     ClusterOptions,
@@ -26,6 +24,8 @@ from context_node.base.config.settings import (
 )
 from context_node.cluster.nodes.rpc import RAFT
 from context_node.cluster.replication.replica import Replica
+from context_node.jobs.archive.archiver import Archiver
+from context_node.jobs.archive.cold import ColdReads
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.state.shard.commands import NEWEST, NewerRevision

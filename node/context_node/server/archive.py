@@ -7,12 +7,12 @@ from dataclasses import replace
 
 from prometheus_client import CollectorRegistry
 
-from context_node.archive.archiver import Archiver
-from context_node.archive.cold import ColdReads
-from context_node.archive.connections import read_file, unchecked_hosts
-from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.base.config.settings import ArchiverOptions
 from context_node.control.health.services import OutsideService
+from context_node.jobs.archive.archiver import Archiver
+from context_node.jobs.archive.cold import ColdReads
+from context_node.jobs.archive.connections import read_file, unchecked_hosts
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from context_node.server.metrics import Metrics, archive_metrics
 from context_node.server.node import Node
 from context_node.server.options import cache_shares

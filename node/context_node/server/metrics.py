@@ -19,19 +19,19 @@ from context_node.base.security.api_keys import KeyRing
 from context_node.cluster.replication.audit_log import erasure_counts
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.cluster.replication.shards import SYSTEM_SHARD
-from context_node.compactors.runner import Compactors
-from context_node.compactors.scheduler import DueContexts
 from context_node.control.health.services import OutsideService, ServiceHealth
-from context_node.embeddings.store import EmbeddingCounters
 from context_node.http.middlewares import counter, gauge
+from context_node.jobs.embeddings.store import EmbeddingCounters
+from context_node.jobs.summaries.runner import Compactors
+from context_node.jobs.summaries.scheduler import DueContexts
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
 from context_node.tokens.counting import CACHE
 
 if TYPE_CHECKING:
-    from context_node.archive.archiver import Archiver
-    from context_node.archive.cold import ColdReads
-    from context_node.embeddings.embeddings import Embeddings
+    from context_node.jobs.archive.archiver import Archiver
+    from context_node.jobs.archive.cold import ColdReads
+    from context_node.jobs.embeddings.embeddings import Embeddings
 
 MEASURE_S_MAX = 0.2
 """Time after which a scrape leaves out the sizes. Only the first look at a prefix in a shard takes

@@ -26,11 +26,11 @@ from context_node.cluster.replication.maintenance.scrub import Scrub
 from context_node.cluster.replication.replica import Replica, ReplicaOptions
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.transport.mesh import Transport
-from context_node.compactors.scheduler import Scheduler
 from context_node.control.health.cluster_view import ArchiveView
 from context_node.control.health.conditions import NodeCondition
 from context_node.control.health.services import OutsideService, ServiceHealth
-from context_node.embeddings.store import remove_vectors
+from context_node.jobs.embeddings.store import remove_vectors
+from context_node.jobs.summaries.scheduler import Scheduler
 from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
@@ -58,7 +58,7 @@ from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
 
 if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
+    from context_node.jobs.embeddings.embeddings import Embeddings
 
 
 PROBE_BYTES = 8 << 20
@@ -222,7 +222,7 @@ class Node:
     def _make_embeddings(self) -> "Embeddings | None":
         if self.options.embeddings.model is None:
             return None
-        from context_node.embeddings.embeddings import Embeddings  # It loads NumPy.
+        from context_node.jobs.embeddings.embeddings import Embeddings  # It loads NumPy.
 
         return Embeddings(
             self.options.embeddings,

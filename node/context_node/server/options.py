@@ -17,11 +17,11 @@ from typing import NamedTuple
 import msgspec
 
 from context_node import __version__
-from context_node.backup.destination import Destination
-from context_node.backup.errors import BackupError
 from context_node.base.config.settings import MIB, ClusterOptions, Settings
 from context_node.base.security.tls import Credentials
 from context_node.cluster.nodes.members import address
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupError
 from context_node.server.exits import CannotStart
 from context_node.service.files.bucket import open_bucket
 from context_node.service.preparation import defaults_for

@@ -41,13 +41,13 @@ from context_node.base.security.tls import Credentials, TlsError, TlsFiles
 from context_node.base.telemetry.logs import configure_logging
 from context_node.base.telemetry.tracing import TracingError, create_tracer
 from context_node.cluster.nodes.members import address
-from context_node.compactors.runner import STOP_S as COMPACTORS_STOP_S
-from context_node.compactors.runner import Compactors
 from context_node.control.admin import balancer
 from context_node.control.health.services import OutsideService
 from context_node.formats.acceptance import find_rules
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
+from context_node.jobs.summaries.runner import STOP_S as COMPACTORS_STOP_S
+from context_node.jobs.summaries.runner import Compactors
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
 from context_node.server.metrics import node_registry

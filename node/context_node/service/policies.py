@@ -19,8 +19,8 @@ from context_node import tokens
 from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
-from context_node.compactors.calls import HttpCalls, RunError
-from context_node.compactors.replacements import decode_secret
+from context_node.jobs.summaries.calls import HttpCalls, RunError
+from context_node.jobs.summaries.replacements import decode_secret
 from context_node.messages.parts import encode_json
 from context_node.service.preparation import count_preamble, counted_copy
 from context_node.service.routing import On, Operations, Proposer, read, write

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import TypedDict
 
 from context_node.admission.streams import StreamBudget
-from context_node.backup.destination import Destination
 from context_node.cluster.nodes.members import ShardMap
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
+from context_node.jobs.backup.destination import Destination
 from context_node.service.appends.appends import Appends
 from context_node.service.appends.deltas import Deltas
 from context_node.service.contexts.clock_resets import ClockResets

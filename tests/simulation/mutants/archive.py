@@ -3,10 +3,10 @@ docs/operating/archive.md)."""
 
 from support.contexts.planted import Mutant
 
-ARCHIVER = "context_node.archive.archiver"
-COPIER = "context_node.archive.copier"
-BATCHES = "context_node.archive.batches"
-COLD = "context_node.archive.cold"
+ARCHIVER = "context_node.jobs.archive.archiver"
+COPIER = "context_node.jobs.archive.copier"
+BATCHES = "context_node.jobs.archive.batches"
+COLD = "context_node.jobs.archive.cold"
 ARCHIVE_MARKS = "context_node.state.apply.archive_positions"
 CHANGES = "context_node.state.shard.changes"
 CONTEXT = "context_node.state.shard.context"

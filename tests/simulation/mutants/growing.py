@@ -2,7 +2,7 @@
 
 from support.contexts.planted import Mutant
 
-BATCHES = "context_node.archive.batches"
+BATCHES = "context_node.jobs.archive.batches"
 CHANGES = "context_node.state.shard.changes"
 DELTAS = "context_node.state.apply.deltas"
 IDEMPOTENCY = "context_node.state.shard.message_ids"

@@ -7,8 +7,13 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
 
-from context_node.archive.postgres import Postgres, PostgresOptions
-from context_node.archive.rows import ArchivedContext, ArchivedMessage, column_values, message_row
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
+from context_node.jobs.archive.rows import (
+    ArchivedContext,
+    ArchivedMessage,
+    column_values,
+    message_row,
+)
 
 CLUSTER = "c" * 32
 

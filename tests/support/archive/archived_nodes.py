@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from context_node.archive.archiver import Archiver
-from context_node.archive.batches import BatchLimits
-from context_node.archive.cold import ColdReads
-from context_node.archive.postgres import Postgres, PostgresOptions
 from context_node.base.config.settings import ArchiverOptions
+from context_node.jobs.archive.archiver import Archiver
+from context_node.jobs.archive.batches import BatchLimits
+from context_node.jobs.archive.cold import ColdReads
+from context_node.jobs.archive.postgres import Postgres, PostgresOptions
 from support.machine.waiting import until
 from support.nodes.in_process import NodeLife, running
 

@@ -8,12 +8,12 @@ from typing import Any
 
 from obstore.store import MemoryStore
 
-from context_node.backup.creation import Creation
-from context_node.backup.destination import Destination
-from context_node.backup.format import Manifest
-from context_node.backup.layers import read_batches
-from context_node.backup.pages import Query
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup.creation import Creation
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.layers import read_batches
+from context_node.jobs.backup.pages import Query
 from context_node.service.service import Service
 from context_node.state.shard.context import read_meta
 from context_node.storage.databases.packing import unpack

@@ -9,10 +9,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.format import Manifest
-from context_node.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.formats.registry import FORMATS
+from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, NewMessage, PatchMetadata, ReadWindow

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from context_node.base.config.settings import CompactorOptions
-from context_node.compactors.runner import Compactors
+from context_node.jobs.summaries.runner import Compactors
 from context_node.server.node import Node
 from support.api.http_api import Api
 from support.nodes.in_process import NodeLife, http_api, now_ms, running

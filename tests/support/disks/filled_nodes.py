@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from context_node.archive.rows import verified
+from context_node.jobs.archive.rows import verified
 from context_node.state.shard.context import read_unsealed
 from support.api.cluster_calls import download, send
 from support.archive.archive_calls import query

@@ -7,8 +7,8 @@ from random import Random
 
 from msgspec.structs import replace
 
-from context_node.backup.copies import ContextCopy, as_loaded
-from context_node.backup.row_checks import parse_record
+from context_node.jobs.backup.copies import ContextCopy, as_loaded
+from context_node.jobs.backup.row_checks import parse_record
 from context_node.state.api.results import Done, Put
 from context_node.state.shard.commands import CopyPolicy, FinishLoad
 from context_node.state.shard.context import CopiedMessage, read_record

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_node.backup.row_checks import message_id
+from context_node.jobs.backup.row_checks import message_id
 from context_node.state.api.results import CommandResult, ErrorResult
 from context_node.state.apply.machine import Machine
 from context_node.state.apply.pins import find_unit, newest_callers

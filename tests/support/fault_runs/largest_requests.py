@@ -15,9 +15,9 @@ from typing import Any
 
 import msgspec
 
-from context_node.backup.erasures import PART_EVENTS
 from context_node.base.config.settings import KIB
 from context_node.http.schema.parsing import BATCH_PARTS_MAX
+from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX

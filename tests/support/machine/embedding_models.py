@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from context_node.base.config.settings import EmbeddingOptions
-from context_node.embeddings.model import PROBES
+from context_node.jobs.embeddings.model import PROBES
 from support.compactors.endpoints import Asked, endpoint
 
 TOPICS = (

@@ -7,7 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
-from context_node.compactors.runner import Compactors
+from context_node.jobs.summaries.runner import Compactors
 from support.compactors.compacting_node import compacting
 from support.compactors.endpoints import Asked, chat
 from support.machine.waiting import until

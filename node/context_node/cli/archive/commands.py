@@ -9,13 +9,6 @@ from typing import Any
 
 import click
 
-from context_node.archive.connections import read_file
-from context_node.archive.errors import ArchiveError
-from context_node.archive.postgres import PostgresOptions
-from context_node.archive.reader import ArchiveReader
-from context_node.backup.destination import open_destination
-from context_node.backup.erasures import KnownErasures, load_erasures
-from context_node.backup.errors import BackupError
 from context_node.cli.archive.restorer import PROBLEMS_SHOWN_MAX, Restorer, RestoreReport
 from context_node.cli.archive.verifier import FINDINGS_MAX, LATE, Verifier, VerifyReport
 from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
@@ -26,6 +19,13 @@ from context_node.cli.remote.options import (
     quiet_option,
 )
 from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.archive.connections import read_file
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.postgres import PostgresOptions
+from context_node.jobs.archive.reader import ArchiveReader
+from context_node.jobs.backup.destination import open_destination
+from context_node.jobs.backup.erasures import KnownErasures, load_erasures
+from context_node.jobs.backup.errors import BackupError
 from context_node.server.exits import CannotStart, WorkFailed
 
 URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"

@@ -15,14 +15,14 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_node.archive.reader import ArchivedContextRow, ArchiveReader
-from context_node.backup.copies import ContextCopy, chunks
-from context_node.backup.erasures import KnownErasures
-from context_node.backup.row_checks import MALFORMED
 from context_node.cli.archive.verifier import Comparison, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each, in_order
 from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
+from context_node.jobs.backup.copies import ContextCopy, chunks
+from context_node.jobs.backup.erasures import KnownErasures
+from context_node.jobs.backup.row_checks import MALFORMED
 from context_node.server.exits import CannotStart, WorkFailed
 from context_node.state.shard.context import (
     ContextMeta,

@@ -18,10 +18,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.archive.errors import ArchiveError
-from context_node.archive.reader import ArchivedContextRow, ArchiveReader, Stray
-from context_node.archive.rows import verified
-from context_node.backup.row_checks import MALFORMED
 from context_node.cli.remote.client import (
     HISTORY_RETRY_S,
     REQUEST_ERRORS,
@@ -32,6 +28,10 @@ from context_node.cli.remote.client import (
 )
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader, Stray
+from context_node.jobs.archive.rows import verified
+from context_node.jobs.backup.row_checks import MALFORMED
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import file_keys, split_at_stubs, written
 from context_node.service.history import HIDDEN, patched_body

@@ -10,20 +10,6 @@ from typing import Any
 import click
 import msgspec
 
-from context_node.backup.catalog import (
-    Entry,
-    check_backup,
-    clusters_text,
-    find_backup,
-    list_entries,
-    newest_of_clusters,
-    survey,
-)
-from context_node.backup.destination import open_destination
-from context_node.backup.erasures import save_erasures
-from context_node.backup.errors import BackupDamaged, BackupFailed, BackupRefused
-from context_node.backup.format import Manifest
-from context_node.backup.pruning import Retention, prune
 from context_node.cli.archive.commands import archive_options, no_erasures_option
 from context_node.cli.backup.creation import BackupRequest, NodeSource, node_errors
 from context_node.cli.backup.restorer import cancel_restore, has_backup, restore_backup
@@ -38,6 +24,20 @@ from context_node.cli.remote.options import (
 )
 from context_node.cli.remote.progress import ProgressBar
 from context_node.control.health.cluster_view import bytes_text
+from context_node.jobs.backup.catalog import (
+    Entry,
+    check_backup,
+    clusters_text,
+    find_backup,
+    list_entries,
+    newest_of_clusters,
+    survey,
+)
+from context_node.jobs.backup.destination import open_destination
+from context_node.jobs.backup.erasures import save_erasures
+from context_node.jobs.backup.errors import BackupDamaged, BackupFailed, BackupRefused
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.pruning import Retention, prune
 from context_node.server.exits import CannotStart, WorkFailed
 from context_node.state.api.fields import RETENTION_UNITS
 from context_node.state.shard.retention import parse_duration_s

@@ -14,20 +14,20 @@ import apsw
 import click
 import msgspec
 
-from context_node.archive.reader import ArchiveReader
-from context_node.backup import pages
-from context_node.backup.creation import Creation, NameTaken, Progress
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.erasures import save_erasures
-from context_node.backup.errors import BackupError, BackupFailed, BackupRefused
-from context_node.backup.format import Manifest
-from context_node.backup.offline.repair import ReadArchive, read_file_page
-from context_node.backup.offline.survivors import Survivors, open_survivors
-from context_node.backup.pages import BackupInput, Origin, Query
 from context_node.cli.archive.commands import URI, open_archive
 from context_node.cli.remote.client import open_client, reason
 from context_node.cli.remote.progress import ProgressBar
 from context_node.control.health.cluster_view import bytes_text
+from context_node.jobs.archive.reader import ArchiveReader
+from context_node.jobs.backup import pages
+from context_node.jobs.backup.creation import Creation, NameTaken, Progress
+from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.erasures import save_erasures
+from context_node.jobs.backup.errors import BackupError, BackupFailed, BackupRefused
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.offline.repair import ReadArchive, read_file_page
+from context_node.jobs.backup.offline.survivors import Survivors, open_survivors
+from context_node.jobs.backup.pages import BackupInput, Origin, Query
 from context_node.server.exits import CannotStart
 from context_node.state.shard.commands import StoredMessage
 from context_node.storage.disk import REAL_DISK

@@ -12,27 +12,27 @@ from pathlib import Path
 import click
 import msgspec
 
-from context_node.backup.catalog import (
+from context_node.cli.archive.commands import URI, open_archive
+from context_node.cli.backup.creation import MSGPACK, NodeSource
+from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.backup.catalog import (
     check_backup,
     clusters_text,
     find_backup,
     list_entries,
     newest_of_clusters,
 )
-from context_node.backup.destination import Destination, NoFolder, open_destination
-from context_node.backup.erasures import (
+from context_node.jobs.backup.destination import Destination, NoFolder, open_destination
+from context_node.jobs.backup.erasures import (
     KnownErasures,
     group_events,
     load_erasures,
     load_trail,
     trail_parts,
 )
-from context_node.backup.errors import BackupDamaged, BackupRefused
-from context_node.backup.format import Manifest
-from context_node.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
-from context_node.cli.archive.commands import URI, open_archive
-from context_node.cli.backup.creation import MSGPACK, NodeSource
-from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
+from context_node.jobs.backup.format import Manifest
+from context_node.jobs.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
 from context_node.state.shard.loads import ClusterRestore

@@ -7,11 +7,11 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from context_node.backup.erasures import PART_EVENTS
-from context_node.backup.pages import Origin, PageRequest
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
+from context_node.jobs.backup.erasures import PART_EVENTS
+from context_node.jobs.backup.pages import Origin, PageRequest
 from context_node.state.api.errors import InvalidRequest
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent
 from context_node.state.shard.cluster_state import BackupRecord

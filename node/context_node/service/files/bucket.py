@@ -5,10 +5,10 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from context_node.backup.destination import Destination, open_destination
-from context_node.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 from context_node.base.security.files import LOOK_S, WatchedSecret
 from context_node.control.health.services import ServiceHealth
+from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 
 PROBE_S = 20.0
 """Interval between probes."""

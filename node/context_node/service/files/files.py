@@ -31,15 +31,15 @@ from dataclasses import dataclass, field
 import msgspec
 
 from context_node.admission.scheduler import gather_all, in_thread, next_slice
-from context_node.backup.destination import Destination
-from context_node.backup.file_contents import (
+from context_node.cluster.replication.replica import Replica
+from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.file_contents import (
     PIECE_BYTES,
     Span,
     is_corrupt_file,
     read_content,
 )
-from context_node.cluster.replication.replica import Replica
-from context_node.control.placement.shard_ids import shard_for
 from context_node.messages.file_members import for_clients
 from context_node.messages.file_stubs import (
     Speller,

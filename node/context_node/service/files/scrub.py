@@ -10,11 +10,11 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from context_node.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file
 from context_node.base.config.settings import ScrubOptions
 from context_node.cluster.replication.maintenance.scrub import FIRST_AFTER_S
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file
 from context_node.service.files.files import Files
 from context_node.service.files.upkeep import FAILURE_PAUSE_S
 from context_node.state.api.errors import ApiError

@@ -19,13 +19,13 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
 
-from context_node.backup.destination import Destination
-from context_node.backup.errors import BackupDamaged, BackupError
-from context_node.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
-from context_node.backup.file_objects import encode_object
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupDamaged, BackupError
+from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
+from context_node.jobs.backup.file_objects import encode_object
 from context_node.state.api.errors import ApiError, Unavailable, accepted
 from context_node.state.shard.file_state import EndUpload, MoveFile, split_chunks
 from context_node.storage.errors import StorageError

@@ -106,7 +106,7 @@ class WordCounts:
 
 
 if TYPE_CHECKING:
-    from context_node.embeddings.embeddings import Embeddings
+    from context_node.jobs.embeddings.embeddings import Embeddings
 
 
 class Matches(NamedTuple):

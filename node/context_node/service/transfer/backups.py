@@ -16,15 +16,15 @@ from functools import partial
 from typing import TypeVar
 
 from context_node.admission.scheduler import gather_all, take_turn
-from context_node.backup import catalog, pages
-from context_node.backup.errors import BackupRefused
-from context_node.backup.file_contents import is_corrupt_file
-from context_node.backup.format import Restored
-from context_node.backup.pages import Origin
-from context_node.backup.resharding import cluster_id_in
-from context_node.backup.row_checks import check_policy
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup import catalog, pages
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.file_contents import is_corrupt_file
+from context_node.jobs.backup.format import Restored
+from context_node.jobs.backup.pages import Origin
+from context_node.jobs.backup.resharding import cluster_id_in
+from context_node.jobs.backup.row_checks import check_policy
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_READ, HistoryReader

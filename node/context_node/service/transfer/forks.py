@@ -17,12 +17,12 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import room_bytes
-from context_node.backup.copies import ContextCopy, chunks, meta_upto, new_window
-from context_node.backup.row_checks import message_id
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY, patched_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.copies import ContextCopy, chunks, meta_upto, new_window
+from context_node.jobs.backup.row_checks import message_id
 from context_node.messages.parts import encode_json
 from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.service.files.files import Files

@@ -18,8 +18,10 @@ from msgspec.structs import replace
 
 from context_node import tokens
 from context_node.admission.scheduler import next_slice, reserve_memory, take_turn
-from context_node.backup.copies import as_loaded
-from context_node.backup.row_checks import (
+from context_node.cluster.replication.replica import Replica
+from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.copies import as_loaded
+from context_node.jobs.backup.row_checks import (
     MALFORMED,
     NUMBER_MAX,
     TIME_MAX_MS,
@@ -31,8 +33,6 @@ from context_node.backup.row_checks import (
     parse_record,
     read_message,
 )
-from context_node.cluster.replication.replica import Replica
-from context_node.control.placement.shard_ids import shard_for
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write

@@ -7,7 +7,7 @@
   `edits` what each of them does. `shortening` cuts messages that are too large. `kept_units`
   chooses the task and the results that stay.
 - `selection` chooses the range for a model or a webhook. `compactors` has their settings and their
-  runs. The package `context_node.compactors` makes the calls.
+  runs. The package `context_node.jobs.summaries` makes the calls.
 - `fitting` tries another plan on a window or a conversation, for reads and previews.
 - `explanations` says why a message left the window.
 

@@ -1,0 +1,413 @@
+"""Decides when the shards that this node leads are copied to the archive.
+
+A batch is committed in Postgres, then its archive positions go through the shard's own log
+(`NoteArchived`). A new leader therefore continues right after the confirmed messages. Rows that an
+old leader wrote beyond them are left unchanged. A problem of the archive delays copies, never
+writes; a problem of one shard delays only that shard.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import ArchiverOptions
+from context_node.base.security.files import WatchedSecret
+from context_node.base.telemetry.logs import log_unexpected
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.control.health.cluster_view import ArchiveView
+from context_node.control.health.services import ServiceHealth
+from context_node.jobs.archive.batches import Backlog, BatchLimits
+from context_node.jobs.archive.copier import ArchiveCounters, Copier, LedShard, TurnResult
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.postgres import Postgres
+from context_node.jobs.backup.destination import Destination
+from context_node.state.shard.shard_state import Event
+from context_node.storage.errors import StorageError
+
+logger = logging.getLogger("contextstore.archive")
+
+BACKOFF = Backoff(first_s=0.5, max_s=60.0)
+
+SPREAD, SPREAD_MAX_S = 0.8, 5.0
+"""The turns of a round start within this share of the flush interval, or of `SPREAD_MAX_S` if that
+is shorter."""
+
+BATCHES_AT_ONCE = 4
+"""Maximum number of batches in a shard's turn. If more is pending after them, the next round begins
+at once, for all shards and without spreading their turns."""
+
+CAUSES_OF_ONE_SHARD = frozenset({"differs", "fenced"})
+"""Causes of errors that concern the rows of one shard. Neither a new connection nor a pause of the
+whole node would help."""
+
+LOGGED_MAX = 100
+"""Maximum number of different messages to remember as logged. Postgres may put numbers into its
+messages."""
+
+COUNT_EVERY_S = 1.0
+"""Interval between counts of the backlog during a pause after a failure."""
+
+PING_S = 10.0
+"""After this long without a batch the archiver pings Postgres, so that an outage or a changed
+password is noticed before the next write."""
+
+LATE_ENDS_SHARE = 0.75
+"""The archive stops being late at this share of `lag_warn_bytes`, so that a backlog near the limit
+does not repeat the warning."""
+
+
+@dataclass(slots=True)
+class _Retry:
+    """The next attempt for a shard whose turn failed while Postgres worked."""
+
+    again_at: float
+    """Loop time of the attempt."""
+    number: int
+    """Number of retries before it."""
+    reason: str
+    """The logged message."""
+
+
+class Archiver:
+    """The archiver of one node. Call `note` for every event; `run` copies until it is cancelled.
+
+    It copies those of `shards` that this node leads to `archive`, which it opens and closes.
+    `cluster_id` is called at each connection. `now_ms` returns Unix milliseconds, and `jitter`
+    random numbers in [0, 1). Failures do not raise: they are retried, and `health` reports them.
+    """
+
+    def __init__(
+        self,
+        shards: ShardDirectory,
+        archive: Postgres,
+        options: ArchiverOptions,
+        *,
+        cluster_id: Callable[[], str],
+        now_ms: Callable[[], int],
+        jitter: Callable[[], float],
+        bucket: Destination | None = None,
+    ) -> None:
+        self.counters = ArchiveCounters()
+        self.health = ServiceHealth()
+        self._secret = WatchedSecret(options.postgres_file)
+        self._shards, self._archive, self._options = shards, archive, options
+        self._cluster_id, self._now_ms, self._jitter = cluster_id, now_ms, jitter
+        self._led: dict[int, LedShard] = {}
+        self._turns: dict[int, asyncio.Task[TurnResult]] = {}
+        """Turns in progress, by shard. One that waits for Postgres does not delay the next turns of
+        the others."""
+        self._retries: dict[int, _Retry] = {}
+        self._free = asyncio.Semaphore(options.shards_at_once)
+        self._loop = asyncio.get_running_loop()
+        self._limits = BatchLimits(options.batch_messages, options.batch_bytes, options.tail_keep)
+        self._copier = Copier(archive, self.counters, self.health, self._limits, now_ms, bucket)
+        self._is_open = False
+        self._has_more = False
+        self._logged: set[str] = set()
+        """Messages that the log already has. They are not repeated while the problem lasts, even if
+        shards have different ones."""
+        self._failures = 0
+        self._retry_at = self._ping_at = 0.0
+
+    def note(self, replica: Replica, event: Event) -> None:
+        """Count an event of a shard. Cheap, because it is called for every message."""
+        led = self._led.get(replica.shard)
+        if led is None:
+            return
+        if event.kind == "purged":
+            led.forget(event.context_id)
+        elif event.kind == "restored":
+            led.is_outdated = True
+        elif event.context_id:
+            led.add(event.context_id, event.bodies, event.grown)
+
+    @property
+    def lag_messages(self) -> int:
+        """Number of pending messages in the shards that this node leads."""
+        return sum(backlog.messages for backlog in self._backlogs())
+
+    @property
+    def lag_bytes(self) -> int:
+        """Bytes of the pending messages."""
+        return sum(backlog.bytes for backlog in self._backlogs())
+
+    @property
+    def lag_s(self) -> float:
+        """Age in seconds of the oldest pending message, also if another leader accepted it."""
+        oldest = min(
+            (since for backlog in self._backlogs() if (since := backlog.oldest_ms) is not None),
+            default=None,
+        )
+        return 0.0 if oldest is None else max(0.0, (self._now_ms() - oldest) / 1000)
+
+    @property
+    def lost_contexts(self) -> int:
+        """Number of contexts of which the archive lost trimmed messages."""
+        return sum(len(led.lost) for led in self._led.values())
+
+    def _backlogs(self) -> Iterator[Backlog]:
+        """The backlogs of shards that this node still leads; new leaders report the others."""
+        for shard, led in self._led.items():
+            replica = self._shards.held(shard)
+            if replica is not None and replica.leads:
+                yield led.reported_backlog
+
+    def lag(self) -> ArchiveView:
+        """The backlog, for administrators."""
+        return ArchiveView(
+            self.counters.is_late, self.lag_messages, self.lag_bytes, round(self.lag_s, 3)
+        )
+
+    # --- the loop -----------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Copy until cancelled."""
+        try:
+            while True:
+                began = self._loop.time()
+                try:
+                    self._has_more = await self._round()
+                    if not self._has_more:
+                        await self._wait(began + self._options.flush_s)
+                except Exception as error:
+                    await self._fail(as_archive_error(error))
+        finally:
+            await self._end_turns()
+            await self._archive.close()
+
+    async def _wait(self, until: float) -> None:
+        """Wait for the next round. A long flush interval does not delay the pings."""
+        while until - self._loop.time() > PING_S:
+            await asyncio.sleep(PING_S)
+            if await self._has_new_uri():
+                return
+            await self._archive.ping()
+        await asyncio.sleep(max(0.0, until - self._loop.time()))
+
+    async def _has_new_uri(self) -> bool:
+        """Whether the file with the URI has changed. The next round then connects at once."""
+        if has_changed := self._secret.has_changed():
+            await self._end_turns()
+            self._is_open, self._retry_at = False, 0.0
+        return has_changed
+
+    async def _fail(self, error: ArchiveError) -> None:
+        self._count(error)
+        # Connect again, which is the best attempt after any error.
+        await self._end_turns()
+        self._is_open = False
+        pause_s = BACKOFF.pause_s(self._failures, self._jitter())
+        self._retry_at = self._loop.time() + pause_s
+        self._failures += 1
+        await asyncio.sleep(min(pause_s, COUNT_EVERY_S))
+
+    def _count(self, error: ArchiveError) -> None:
+        self.health.count(error.cause)
+        if str(error) not in self._logged:
+            if len(self._logged) >= LOGGED_MAX:
+                self._logged.clear()
+            self._logged.add(str(error))
+            logger.warning(
+                "copying to the archive failed: %s", error, extra={"event": "archive_failed"}
+            )
+        self.health.set_failing(error.cause, str(error))
+
+    async def _end_turns(self) -> None:
+        for task in self._turns.values():
+            task.cancel()
+        await asyncio.gather(*self._turns.values(), return_exceptions=True)
+        self._turns.clear()
+
+    async def _round(self) -> bool:
+        """Give a turn to every shard that this node leads and that is not in one. Returns whether
+        the next round should begin at once.
+
+        Raises the error of a turn if no turn wrote anything and the error does not concern only its
+        shard.
+        """
+        led = await self._find_led()
+        await self._has_new_uri()
+        if (left_s := self._retry_at - self._loop.time()) > 0:
+            await asyncio.sleep(min(left_s, COUNT_EVERY_S))
+            return True
+        if not self._is_open:
+            self._copier.archive_id = await self._archive.open(self._cluster_id())
+            self._is_open = True
+        self._begin_turns(led)
+        if self._turns:
+            await asyncio.wait(self._turns.values(), timeout=self._options.flush_s)
+        done = {
+            shard: self._turns.pop(shard)
+            for shard, task in list(self._turns.items())
+            if task.done()
+        }
+        # A turn is cancelled when its shard closes while it waits for the log.
+        ended = {shard: task.result() for shard, task in done.items() if not task.cancelled()}
+        has_written = any(turn.has_written for turn in ended.values())
+        errors = [turn.error for turn in ended.values() if turn.error is not None]
+        shared = [
+            error
+            for error in errors
+            if not (isinstance(error, ArchiveError) and error.cause in CAUSES_OF_ONE_SHARD)
+        ]
+        if shared and not has_written:
+            raise shared[0]
+        await self._check_connection(has_written)
+        self._note_failures(ended)
+        # Messages about solved problems may be logged again.
+        self._logged.intersection_update({retry.reason for retry in self._retries.values()})
+        if not self._retries:
+            self._note_success()
+        return any(turn.has_more for turn in ended.values())
+
+    def _note_success(self) -> None:
+        """Postgres works, so only lost messages or the lag make the archive unhealthy."""
+        if self.health.view.cause not in ("", "hole", "late"):
+            logger.info("the archive is connected", extra={"event": "archive_connected"})
+        # Before `late`: the messages of these contexts stay pending until the rows are restored.
+        if lost := self.lost_contexts:
+            self.health.set_failing(
+                "hole",
+                f"The archive lost trimmed messages of {lost} contexts, which the log names:"
+                " restore its rows from a backup.",
+            )
+        elif self.counters.is_late:
+            self.health.set_failing(
+                "late",
+                "Messages arrive faster than Postgres accepts them: more than"
+                f" {self._options.lag_warn_bytes} bytes are pending.",
+            )
+        else:
+            self.health.set_healthy()
+
+    def _begin_turns(self, led: dict[int, Replica]) -> None:
+        for shard in self._retries.keys() - led.keys():
+            del self._retries[shard]
+        now = self._loop.time()
+        due = [
+            shard
+            for shard in led
+            if shard not in self._turns
+            and ((retry := self._retries.get(shard)) is None or retry.again_at <= now)
+        ]
+        # Not all at once: client requests then wait for one shard's batch and its log entries, not
+        # for those of all shards.
+        spread_s = 0.0 if self._has_more else SPREAD * min(self._options.flush_s, SPREAD_MAX_S)
+        for index, shard in enumerate(due):
+            turn = self._turn(led[shard], spread_s * index / len(due))
+            self._turns[shard] = asyncio.create_task(turn, name=f"archive-{shard}")
+
+    async def _check_connection(self, has_written: bool) -> None:
+        if not has_written:
+            if self._loop.time() <= self._ping_at:
+                return
+            await self._archive.ping()
+        self._failures = 0
+        self._ping_at = self._loop.time() + PING_S
+
+    def _note_failures(self, turns: dict[int, TurnResult]) -> None:
+        for shard, turn in turns.items():
+            if turn.error is None:
+                self._retries.pop(shard, None)
+                continue
+            error = as_archive_error(turn.error)
+            self._count(error)
+            before = self._retries.get(shard)
+            # A shard that makes any progress keeps the shortest pause.
+            number = 0 if before is None or turn.has_written else before.number + 1
+            again_at = self._loop.time() + BACKOFF.pause_s(number, self._jitter())
+            self._retries[shard] = _Retry(again_at, number, str(error))
+
+    async def _find_led(self) -> dict[int, Replica]:
+        """The shards that this node leads, with their backlogs counted. This does not need
+        Postgres, because the backlog fills the disks while Postgres is down."""
+        # Until a new leader has applied an entry of its own term, it may not know which archive its
+        # shard uses.
+        led = {
+            one.shard: one
+            for one in self._shards.all()
+            if one.leads and one.applied_term == one.group.term
+        }
+        for shard in self._led.keys() - led.keys():
+            del self._led[shard]
+        for replica in led.values():
+            if not replica.leads:
+                continue  # lost its leadership while another shard was scanned
+            term = replica.group.term
+            known = self._led.get(replica.shard)
+            if known is None or known.is_outdated or known.term != term:
+                former = None if known is None else known.reported_backlog
+                backlog = Backlog(self._now_ms, self._limits.is_behind)
+                known = self._led[replica.shard] = LedShard(term, backlog, former_backlog=former)
+            if not known.is_scanned:
+                try:
+                    async for stored in replica.scan():
+                        known.backlog.add_found(replica, stored)
+                    known.is_scanned, known.former_backlog = True, None
+                except StorageError as error:
+                    logger.info(
+                        "shard %d is archived later: %s",
+                        replica.shard,
+                        error,
+                        extra={"event": "archive_shard_delayed"},
+                    )
+        self._log_if_late()
+        return led
+
+    def _log_if_late(self) -> None:
+        counters, waiting, most = self.counters, self.lag_bytes, self._options.lag_warn_bytes
+        if not counters.is_late and waiting > most:
+            logger.warning(
+                "the archive is late: %d bytes are pending, more than archive_lag_warn_bytes; they"
+                " fill the disks until they are copied",
+                waiting,
+                extra={"event": "archive_late"},
+            )
+            counters.is_late = True
+        elif counters.is_late and waiting <= LATE_ENDS_SHARE * most:
+            logger.info(
+                "the archive is no longer late: %d bytes are pending",
+                waiting,
+                extra={"event": "archive_caught_up"},
+            )
+            counters.is_late = False
+
+    async def _turn(self, replica: Replica, after_s: float) -> TurnResult:
+        await asyncio.sleep(after_s)
+        has_written = has_more = False
+        for _ in range(BATCHES_AT_ONCE):
+            try:
+                turn = await self._batch(replica)
+            except Exception as error:
+                return TurnResult(has_written, error=error)
+            has_written, has_more = has_written or turn.has_written, turn.has_more
+            # If the shard must be scanned again, that comes first.
+            if not has_more or (led := self._led.get(replica.shard)) is None or led.is_outdated:
+                break
+        return TurnResult(has_written, has_more)
+
+    async def _batch(self, replica: Replica) -> TurnResult:
+        async with self._free:
+            led = self._led.get(replica.shard)
+            if (
+                led is None
+                or led.is_outdated
+                or not led.is_scanned
+                or not replica.leads
+                or led.term != replica.group.term
+            ):
+                # The leadership has changed since the round began.
+                return TurnResult()
+            return await self._copier.turn(replica, led)
+
+
+def as_archive_error(error: BaseException) -> ArchiveError:
+    """Convert any error of a turn. Unexpected errors are logged; the node continues, because it
+    never depends on the archive."""
+    if isinstance(error, ArchiveError):
+        return error
+    log_unexpected(logger, "the archiver", error)
+    return ArchiveError("unexpected", f"unexpected {type(error).__name__}; see the log")

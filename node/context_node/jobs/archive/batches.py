@@ -1,0 +1,337 @@
+"""What the archive lacks of a shard: the backlog, and the next batch of it.
+
+A batch has the next messages of a shard's contexts, and the archive positions to record once
+Postgres has committed them. A context's messages are in order of seq and begin right after those
+that the archive has. Positions cover, and trim, only messages of this batch or of earlier ones
+(H6).
+
+The backlog has the messages that are not archived yet, by context. Counting appended messages costs
+a look-up and two additions; totals are kept, not summed. A new leader finds the backlog from
+replicated state alone, so the age of the oldest message survives a change of leader. It estimates
+the bytes of each context from the first messages, because reading all of them would load the disk
+as much as copying them.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import NamedTuple
+
+import msgspec
+
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.cluster.replication.local_history import hot_history, hot_rows, patched_rows
+from context_node.cluster.replication.replica import Replica
+from context_node.jobs.archive.rows import (
+    ArchivedContext,
+    ArchivedMessage,
+    column_values,
+    context_row,
+    message_row,
+)
+from context_node.state.api.patched_metadata import row_bytes
+from context_node.state.shard.commands import Archived
+from context_node.state.shard.context import (
+    BodyRow,
+    Context,
+    ContextMeta,
+    CopiedMessage,
+    archived_upto,
+    read_meta,
+)
+from context_node.storage.databases.rows import ContextRow
+
+TRIMMED_AT_ONCE = 2_000
+"""Maximum number of messages that one batch trims. A lower `tail_keep` can affect millions, and
+other requests wait while they are removed."""
+
+SAMPLED = 4
+"""Number of pending messages of a context that are read to estimate the size of all."""
+
+NOTHING = (0, 0, 0)
+
+
+class Backlog:
+    """Iterates over the ids of the contexts to copy, in the order of their turns. `messages` and
+    `bytes` are totals.
+
+    `is_behind(meta, archive_epoch)` decides whether a context is to be copied. It may be without a
+    pending message: its configuration has changed, or it has messages to trim.
+    """
+
+    def __init__(
+        self, now_ms: Callable[[], int], is_behind: Callable[[ContextMeta, int], bool]
+    ) -> None:
+        self.messages = self.bytes = 0
+        self._now_ms = now_ms
+        self._is_behind = is_behind
+        self._waiting: dict[str, tuple[int, int, int]] = {}
+        """By context: arrival of the oldest pending message (Unix ms), messages, bytes."""
+        self._sealing: dict[str, int] = {}
+        """By context: when an open message times out (Unix ms), behind which others wait."""
+
+    def __iter__(self) -> Iterator[str]:
+        for context_id in [
+            name for name, at_ms in self._sealing.items() if at_ms <= self._now_ms()
+        ]:
+            del self._sealing[context_id]
+            self.add(context_id, ())
+        return iter(self._waiting)
+
+    def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
+        """Count messages that were just appended. Without any, something else of the context has
+        changed. `grown`: the first one replaces a message, which may be counted already."""
+        since, messages, size = self._waiting.get(context_id, NOTHING)
+        if grown and messages:
+            bodies = bodies[1:]
+        if not messages:
+            since = self._now_ms()
+        count, more = len(bodies), sum(map(len, bodies))
+        self._waiting[context_id] = since, messages + count, size + more
+        self.messages += count
+        self.bytes += more
+
+    def drop(self, context_id: str) -> None:
+        """Remove a context: nothing of it is pending."""
+        _, messages, size = self._waiting.pop(context_id, (0, 0, 0))
+        self.messages -= messages
+        self.bytes -= size
+
+    @property
+    def oldest_ms(self) -> int | None:
+        """Arrival of the oldest pending message (Unix milliseconds), or None. Looks at every
+        context."""
+        return min(
+            (since for since, messages, _ in self._waiting.values() if messages), default=None
+        )
+
+    def copied(self, replica: Replica, context: Context | None, context_id: str, size: int) -> None:
+        """Count `size` bytes of a context as archived, after its position was applied. If more is
+        pending, the context goes to the end of the queue, so that a long history delays no other.
+        """
+        _, _, before = self._waiting.get(context_id, (0, 0, 0))
+        self.drop(context_id)
+        if context is not None and (at_ms := context.meta.seals_at_ms) is not None:
+            self._sealing[context_id] = at_ms
+        if context is None or not self._is_behind(context.meta, replica.machine.archive_epoch):
+            return
+        archived = archived_upto(context.meta, replica.machine.archive_epoch)
+        count = context.meta.sealed_seq - archived
+        first = list(hot_history(replica, context, archived + 1, archived + min(1, count)))
+        self._put(
+            context_id,
+            context.meta,
+            first,
+            count,
+            max(before - size, sum(len(body) for _, body in first)),
+        )
+
+    def add_found(self, replica: Replica, stored: Context | ContextRow) -> None:
+        """Add a context, from memory or from the database, if it is to be copied."""
+        meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
+        if meta.seals_at_ms is not None:
+            self._sealing[stored.id] = meta.seals_at_ms
+        if not self._is_behind(meta, replica.machine.archive_epoch):
+            return
+        archived = archived_upto(meta, replica.machine.archive_epoch)
+        count, last = meta.sealed_seq - archived, min(meta.sealed_seq, archived + SAMPLED)
+        if isinstance(stored, Context):
+            first = list(hot_history(replica, stored, archived + 1, last))
+        else:
+            first = replica.store.page(stored.ordinal, archived + 1, meta.sealed_seq, SAMPLED)
+        size = sum(len(body) for _, body in first) * count // max(1, len(first))
+        self.drop(stored.id)
+        self._put(stored.id, meta, first, count, size)
+
+    def _put(
+        self, context_id: str, meta: ContextMeta, first: list[BodyRow], count: int, size: int
+    ) -> None:
+        # Imported messages are older than their context.
+        since = max(_inserted_ms(first[0][1]), meta.created_at_ms) if first else self._now_ms()
+        self._waiting[context_id] = since, count, size
+        self.messages += count
+        self.bytes += size
+
+
+@dataclass(frozen=True, slots=True)
+class BatchLimits:
+    """Limits of a batch. A context that is larger is copied in several batches."""
+
+    messages: int = 1_000
+    """Maximum number of messages, and of contexts."""
+    bytes: int = 8 << 20
+    """Size after which no message is added. A batch is encoded in one step, which blocks the event
+    loop for about 2 µs a message."""
+    tail_keep: int | None = None
+    """Number of the newest messages of a context that stay on the nodes; None keeps all."""
+
+    def is_behind(self, meta: ContextMeta, archive_epoch: int) -> bool:
+        """Whether the archive lacks something of a context, or the context has messages to trim."""
+        return (
+            meta.archive.epoch != archive_epoch
+            or meta.archive.seq < meta.sealed_seq
+            or meta.archive.revision < meta.revision
+            or self.trim_to(meta, meta.archive.seq) > meta.archive.trimmed_seq
+        )
+
+    def trim_to(self, meta: ContextMeta, archived_seq: int) -> int:
+        """The last seq that may be trimmed once the archive has the messages up to
+        `archived_seq`."""
+        keep = self.tail_keep
+        return (
+            meta.archive.trimmed_seq
+            if keep is None
+            else max(meta.archive.trimmed_seq, min(archived_seq, meta.last_seq - keep))
+        )
+
+
+class ContextFiles(NamedTuple):
+    """The files of a context at the time of a batch."""
+
+    key: tuple[str, int]
+    """(id, incarnation)."""
+    changes: int
+    """`SideRows.file_changes`."""
+    sizes: dict[bytes, int]
+    """In bytes, by digest."""
+
+
+@dataclass(slots=True)
+class Batch:
+    """Rows for the archive, and the positions to record once they are committed."""
+
+    messages: list[ArchivedMessage] = field(default_factory=list)
+    contexts: list[ArchivedContext] = field(default_factory=list)
+    files: list[ContextFiles] = field(default_factory=list)
+    """Of those contexts that have ever had one."""
+    positions: list[Archived] = field(default_factory=list)
+    sizes: dict[str, int] = field(default_factory=dict)
+    """Bytes of messages, by context."""
+    bytes: int = 0
+    trimmed: int = 0
+    """Number of messages that the positions trim."""
+
+    def is_full(self, limits: BatchLimits) -> bool:
+        """Whether the batch takes no more messages."""
+        return (
+            len(self.messages) >= limits.messages
+            or len(self.contexts) >= limits.messages
+            or self.bytes >= limits.bytes
+            or self.trimmed >= TRIMMED_AT_ONCE
+        )
+
+    def add(
+        self, replica: Replica, context: Context, limits: BatchLimits, again: int | None
+    ) -> None:
+        """Add the next messages of a context. `again`: the last seq that is done, if the context is
+        copied a second time."""
+        meta, epoch = context.meta, replica.machine.archive_epoch
+        held = archived_upto(meta, epoch) if again is None else again
+        revision = meta.archive.revision if again is None and meta.archive.epoch == epoch else 0
+        last = min(meta.sealed_seq, held + limits.messages - len(self.messages))
+        copied = self._take(replica, context, held, last, limits.bytes)
+        trim_to = min(
+            limits.trim_to(meta, copied), meta.archive.trimmed_seq + TRIMMED_AT_ONCE - self.trimmed
+        )
+        self.trimmed += trim_to - meta.archive.trimmed_seq
+        patched = []
+        if meta.rows.patched_revision > revision:
+            patched = list(patched_rows(replica, context, after_revision=revision).values())
+        row = context_row(context, copied, held, _unsealed(replica, context), revision, patched)
+        self.contexts.append(row)
+        self.bytes += len(row.preamble or b"") + sum(row_bytes(one.members) for one in patched)
+        if meta.rows.file_changes:
+            self.files.append(_context_files(context))
+        self.positions.append(
+            Archived(context.id, meta.incarnation, copied, meta.revision, trim_to)
+        )
+
+    def _take(
+        self, replica: Replica, context: Context, held: int, last: int, bytes_max: int
+    ) -> int:
+        """Add messages after `held` up to `last`, fewer if they are large. Returns the last seq
+        that was added."""
+        meta = context.meta
+        copied, before = held, self.bytes
+        taken = []
+        for one in hot_rows(replica, context, held + 1, last):
+            taken.append((one, column_values(one.body)))
+            copied = one.seq
+            self.bytes += len(one.body)
+            if self.bytes >= bytes_max:
+                break
+        self.sizes[context.id] = self.bytes - before
+        remembered = id_rows(
+            context, [columns.id for _, columns in taken if columns.id is not None], replica.store
+        )
+        self.messages += [
+            message_row(
+                context_id=context.id,
+                incarnation=meta.incarnation,
+                seq=one.seq,
+                raw=one.body,
+                info=one.info,
+                columns=columns,
+                id_row=remembered.get(columns.id) if columns.id is not None else None,
+            )
+            for one, columns in taken
+        ]
+        return copied
+
+
+async def next_batch(
+    replica: Replica,
+    waiting: Iterable[str],
+    limits: BatchLimits,
+    again: Mapping[str, int],
+    on_idle: Callable[[str], None],
+) -> Batch:
+    """The next batch of a shard, from the contexts in `waiting`, in this order.
+
+    `again`: contexts that are copied a second time, with the last seq that is done. `on_idle` is
+    called for each context of which the archive has everything. Other tasks run between two
+    contexts, never within one.
+    """
+    batch = Batch()
+    for context_id in waiting:
+        if batch.is_full(limits):
+            break
+        # Read for each context, because other tasks may have changed them.
+        context = replica.context(context_id)
+        epoch = replica.machine.archive_epoch
+        if context is None or not (
+            context_id in again or limits.is_behind(context.meta, epoch) or context.meta.seals_at_ms
+        ):
+            on_idle(context_id)
+        else:
+            batch.add(replica, context, limits, again.get(context_id))
+            await asyncio.sleep(0)
+    return batch
+
+
+class _Inserted(msgspec.Struct, frozen=True, gc=False):
+    inserted_at: datetime
+
+
+_inserted = msgspec.json.Decoder(_Inserted)
+
+
+def _unsealed(replica: Replica, context: Context) -> list[CopiedMessage]:
+    rows = list(hot_rows(replica, context, context.meta.sealed_seq + 1, context.meta.last_seq))
+    names = [column_values(row.body).id or "" for row in rows]
+    ids = id_rows(context, names, replica.store) if rows else {}
+    return [
+        CopiedMessage(row.body, row.info, ids.get(at)) for row, at in zip(rows, names, strict=True)
+    ]
+
+
+def _context_files(context: Context) -> ContextFiles:
+    sizes = {digest: file.size_bytes for digest, file in context.files.items()}
+    return ContextFiles(
+        (context.id, context.meta.incarnation), context.meta.rows.file_changes, sizes
+    )
+
+
+def _inserted_ms(body: bytes) -> int:
+    return round(_inserted.decode(body).inserted_at.timestamp() * 1000)

@@ -1,0 +1,183 @@
+"""Connections to Postgres, direct or through a pooler such as PgBouncer, which is detected.
+
+In transaction mode a pooler runs each transaction in any free session. A session that others use
+too must therefore keep no prepared statement and no setting after a transaction.
+
+URIs have libpq's form (PostgreSQL, "Connection Strings"). Errors never quote a URI, because any
+part of it may be part of the password.
+"""
+
+import ipaddress
+import logging
+import os
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+
+import asyncpg  # type: ignore[import-untyped]
+
+from context_node.jobs.archive.errors import ArchiveError
+
+logger = logging.getLogger("contextstore.archive")
+
+NOT_ASKED = frozenset(
+    {
+        "channel_binding", "client_encoding", "connect_timeout", "fallback_application_name",
+        "gssencmode", "keepalives",
+        "keepalives_count", "keepalives_idle", "keepalives_interval", "sslcompression", "sslsni",
+        "tcp_user_timeout",
+    }
+)  # fmt: skip
+"""Parameters that only libpq knows. asyncpg would send them as settings, and the server refuses."""
+
+HOW = (
+    "write postgresql://user:password@host:5432/database?sslmode=verify-full&sslrootcert=FILE, with"
+    " special characters in the password percent-encoded (# as %23, / as %2F, ? as %3F, @ as %40)"
+)
+
+
+class Connector:
+    """The `connect` of an asyncpg pool. `has_pooler`: a connection led to a pooler."""
+
+    def __init__(self) -> None:
+        self.has_pooler = False
+
+    async def __call__(self, dsn: str, *, command_timeout: float, **how: Any) -> Any:
+        """Connect with the arguments of `asyncpg.connect`, and raise its errors.
+
+        The server also ends each statement after `command_timeout` seconds. Behind a pooler it does
+        so only if the transaction sets this timeout itself.
+        """
+        how["command_timeout"] = command_timeout
+        if not self.has_pooler:
+            connection = await asyncpg.connect(dsn, **how)
+            try:
+                if await _has_limited(connection, command_timeout):
+                    return connection
+            except BaseException:
+                connection.terminate()
+                raise
+            connection.terminate()
+            logger.info(
+                "Postgres is behind a connection pooler: no statement is kept prepared",
+                extra={"event": "archive_pooler_found"},
+            )
+            self.has_pooler = True
+        return await asyncpg.connect(dsn, **how, statement_cache_size=0)
+
+
+async def open_pool(
+    dsn: str, connector: Connector, size_max: int, timeout_s: float, command_timeout_s: float
+) -> Any:
+    """A pool of at most `size_max` connections. It connects at the first query, within `timeout_s`.
+    Raises asyncpg's errors, and `ArchiveError` for an invalid URI."""
+    return await asyncpg.create_pool(
+        usable(dsn),
+        min_size=0,
+        max_size=size_max,
+        timeout=timeout_s,
+        command_timeout=command_timeout_s,
+        server_settings={"application_name": "contextstore"},
+        reset=_nothing_to_reset,
+        connect=connector,
+    )
+
+
+def usable(given: str) -> str:
+    """The URI without the parameters that asyncpg does not know. Raises `ArchiveError`."""
+    uri = given.strip()
+    if not uri:
+        raise ArchiveError("login", f"the URI of the archive is empty; {HOW}")
+    if not uri.startswith(("postgresql://", "postgres://")):
+        raise ArchiveError(
+            "login", f"the URI of the archive does not begin with postgresql://; {HOW}"
+        )
+    before, separator, query = uri.partition("?")
+    kept = [
+        (name, value)
+        for name, value in parse_qsl(query, keep_blank_values=True)
+        if name not in NOT_ASKED
+    ]
+    return before + (separator + urlencode(kept) if kept else "")
+
+
+@contextmanager
+def uri_errors() -> Iterator[None]:
+    """Convert asyncpg's errors about URIs. Their text quotes the URI, so it is dropped."""
+    try:
+        yield
+    except ssl.SSLError:
+        raise  # also a ValueError, for a certificate that is not trusted
+    except ValueError:
+        raise ArchiveError("login", f"the URI of the archive cannot be read; {HOW}") from None
+
+
+def unchecked_hosts(given: str) -> list[str]:
+    """The remote hosts of a URI whose certificate would not be checked.
+
+    Every name but `localhost` counts as remote. Empty if the URI cannot be parsed: connecting
+    reports that.
+    """
+    try:
+        uri = urlsplit(given.strip())
+    except ValueError:
+        return []
+    if "@" in uri.path + uri.query + uri.fragment:
+        return []  # a password that is not encoded: part of it is in the place of the host
+    query = dict(parse_qsl(uri.query))
+    # asyncpg also takes missing values from the environment.
+    mode = (query.get("sslmode") or os.environ.get("PGSSLMODE", "")).replace("_", "-")
+    if mode in ("verify-ca", "verify-full") or (mode == "require" and "sslrootcert" in query):
+        return []
+    named = unquote(uri.netloc.rpartition("@")[2]) or query.get("host")
+    hosts = [_without_port(one) for one in (named or os.environ.get("PGHOST", "")).split(",")]
+    return [host for host in hosts if not _is_local(host)]
+
+
+def read_file(path: Path) -> str:
+    """Read a URI from a file. Raises `ArchiveError`."""
+    try:
+        return path.read_text(encoding="utf-8-sig")
+    except OSError as error:
+        raise ArchiveError("login", f"{path} cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError:
+        raise ArchiveError("login", f"{path} is not UTF-8 text; {HOW}") from None
+
+
+async def _has_limited(connection: Any, statement_timeout_s: float) -> bool:
+    """Set the timeout of the session, and return True, if no pooler is in between.
+
+    Poolers report process ids of their own, which differ from the session's. The timeout is not a
+    start-up parameter, because poolers refuse it there.
+    """
+    asked = await connection.prepare(
+        f"SELECT CASE WHEN pg_backend_pid() = {connection.get_server_pid()}"
+        f" THEN set_config('statement_timeout', '{round(1000 * statement_timeout_s)}', false) END",
+        name="",  # an unnamed statement lasts only until the next one of its session
+    )
+    return await asked.fetchval() is not None
+
+
+async def _nothing_to_reset(_connection: Any) -> None:
+    """A `reset` for asyncpg's pools that does nothing: the default costs a round trip per batch.
+
+    Settings apply to one transaction, or to all users of a connection. Connections with an error
+    are dropped.
+    """
+
+
+def _without_port(host: str) -> str:
+    return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
+
+
+def _is_local(host: str) -> bool:
+    """Whether the host is a Unix socket or a loopback address."""
+    if host in ("", "localhost") or host.startswith("/"):
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False

@@ -1,0 +1,366 @@
+"""Copies one batch of a shard to the archive, then records it in the shard's log.
+
+Nothing is recorded before Postgres has committed it. Each batch also checks that the archive still
+has everything it had confirmed, so that a wrong record trims nothing (H6).
+
+The files of a batch's contexts are copied too, and those that they have lost are erased. Contents
+are written before the batch and erased after it, so every archived message has its files.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from context_node.cluster.replication.replica import Replica
+from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.control.health.services import ServiceHealth
+from context_node.jobs.archive.batches import Backlog, BatchLimits, ContextFiles, next_batch
+from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing
+from context_node.jobs.archive.postgres import Postgres
+from context_node.jobs.archive.rows import ArchivedContext
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
+from context_node.state.api.errors import ApiError, Unprocessable, accepted
+from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
+from context_node.state.shard.context import Context, archived_upto
+from context_node.state.shard.file_state import split_chunks
+from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
+from context_node.storage.errors import StorageError
+
+logger = logging.getLogger("contextstore.archive")
+
+LOST_AGAIN_MS = 60_000
+"""Interval between checks whether someone has restored lost messages. One context is checked at a
+time: if it still lacks them, the rest of its batch must be written again."""
+
+FENCED_MAX = 5
+"""Number of times that a leader is fenced off in one term before it is an error: a replaced leader
+would have learned of its successor by then."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+TURN_BYTES = 32 << 20
+"""Size of contents after which a shard's turn ends, without its batch."""
+
+REMEMBERED_MAX = 10_000
+"""Number of contexts of a shard at which it is forgotten that their files are archived."""
+
+
+@dataclass(slots=True)
+class ArchiveCounters:
+    """Counters for metrics."""
+
+    messages: int = 0
+    bytes: int = 0
+    trimmed: int = 0
+    batches: int = 0
+    erased: int = 0
+    is_late: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class TurnResult:
+    """The result of a shard's turn, or of one batch."""
+
+    has_written: bool = False
+    """Postgres has confirmed a write."""
+    has_more: bool = False
+    """More of the shard is to be copied."""
+    error: Exception | None = None
+
+
+@dataclass(slots=True)
+class LedShard:
+    """What the archiver knows of a shard that this node leads in `term`."""
+
+    term: int
+    backlog: Backlog
+    is_scanned: bool = False
+    """All contexts were examined, so `backlog` is complete."""
+    is_outdated: bool = False
+    """The shard must be scanned again."""
+    former_backlog: Backlog | None = None
+    """The one before, until the scan is done."""
+    again: dict[str, int] = field(default_factory=dict)
+    """Contexts to copy a second time, because the archive lost messages that the nodes still have;
+    with the last seq that it has."""
+    lost: dict[str, None] = field(default_factory=dict)
+    """Contexts of which the archive lost trimmed messages, in the order of the next checks."""
+    files: dict[tuple[str, int], int] = field(default_factory=dict)
+    """By context, the `ContextFiles.changes` that the archive has in this term."""
+    missed_ms: int = 0
+    """Time of the last check that found such messages missing (Unix milliseconds)."""
+    last_erasure: int | None = None
+    """The number of the newest record of an erasure in the archive; None until it was asked."""
+
+    @property
+    def reported_backlog(self) -> Backlog:
+        """The former one during a scan, because the new one is not complete yet."""
+        return self.backlog if self.former_backlog is None else self.former_backlog
+
+    def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
+        """See `Backlog.add`."""
+        self.backlog.add(context_id, bodies, grown)
+        if self.former_backlog is not None:
+            self.former_backlog.add(context_id, bodies, grown)
+
+    def forget(self, context_id: str) -> None:
+        """Remove a context, because everything is archived or it was purged. After a purge, its id
+        can belong to a new context."""
+        self.backlog.drop(context_id)
+        if self.former_backlog is not None:
+            self.former_backlog.drop(context_id)
+        self.again.pop(context_id, None)
+        self.lost.pop(context_id, None)
+
+
+class Copier:
+    """Copies shards. `archive_id` is the id of the connected archive."""
+
+    def __init__(
+        self,
+        archive: Postgres,
+        counters: ArchiveCounters,
+        health: ServiceHealth,
+        limits: BatchLimits,
+        now_ms: Callable[[], int],
+        bucket: Destination | None = None,
+    ) -> None:
+        self.archive_id = ""
+        self.counters = counters
+        self._bucket = bucket
+        self._health = health
+        self._archive, self._limits, self._now_ms = archive, limits, now_ms
+        self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
+        """The policies copied last: term, archive and rows."""
+        self._fenced: dict[int, tuple[int, int]] = {}
+        """By shard: the last term in which this leader was fenced off, and how often."""
+
+    async def turn(self, replica: Replica, led: LedShard) -> TurnResult:
+        """Copy one batch of a shard and erase its purged contexts. May set `led.is_outdated`.
+        Raises `ArchiveError`."""
+        try:
+            if replica.machine.archive_id != self.archive_id:
+                await self._use_archive(replica)
+                # The backlog was counted for another archive.
+                led.files.clear()
+                led.is_outdated = True
+                return TurnResult(has_more=True)
+            if replica.shard == SYSTEM_SHARD:
+                return await self._copy_policies(replica, led)
+            if replica.machine.restore.is_running:
+                return TurnResult()
+            recorded = await self._copy_erasures(replica, led)
+            copied = await self._copy(replica, led)
+            has_erased = await self._erase(replica, led)
+        except Fenced as error:
+            # The new leader copies the shard. If it is this node, its term will soon be newer.
+            if self._note_fenced(replica, led) < FENCED_MAX:
+                led.is_outdated = True
+                return TurnResult(has_written=True)
+            raise ArchiveError(
+                "fenced",
+                f"{error}, but this node leads it: was its data restored from a copy, or does"
+                " another cluster with the same id use this schema? Set another archive_schema",
+            ) from error
+        except (ApiError, StorageError) as error:
+            logger.info(
+                "shard %d is archived later: %s",
+                replica.shard,
+                error,
+                extra={"event": "archive_shard_delayed"},
+            )
+            return TurnResult()
+        return TurnResult(
+            recorded.has_written or copied.has_written or has_erased,
+            recorded.has_more or copied.has_more,
+        )
+
+    def _note_fenced(self, replica: Replica, led: LedShard) -> int:
+        """Count a fencing. Returns how often it happened in this term."""
+        term, times = self._fenced.get(replica.shard, (0, 0))
+        self._fenced[replica.shard] = (led.term, times + 1 if term == led.term else 1)
+        return self._fenced[replica.shard][1]
+
+    async def _use_archive(self, replica: Replica) -> None:
+        """Let a shard's log name this archive. Raises `ArchiveError` if only another one has the
+        trimmed messages."""
+        try:
+            accepted(await replica.propose(UseArchive(self._now_ms(), self.archive_id)))
+        except Unprocessable as error:
+            raise ArchiveError(
+                "other_archive", f"shard {replica.shard}: {error.message}"
+            ) from error
+
+    async def _copy(self, replica: Replica, led: LedShard) -> TurnResult:
+        # abs(): the clock may have been set back.
+        is_due = abs(self._now_ms() - led.missed_ms) >= LOST_AGAIN_MS
+        asked = next(iter(led.lost), None) if is_due else None
+        waiting = [
+            context_id
+            for context_id in led.backlog
+            if context_id not in led.lost or context_id == asked
+        ]
+        batch = await next_batch(replica, waiting, self._limits, led.again, led.forget)
+        if not batch.positions:
+            return TurnResult()
+        files = [one for one in batch.files if led.files.get(one.key) != one.changes]
+        if not await self._add_files(replica, led, files):
+            return TurnResult(has_written=True, has_more=True)
+        try:
+            await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)
+        except MessagesMissing as error:
+            self._note_missing(replica, led, error, batch.contexts)
+            return TurnResult(has_written=True, has_more=True)
+        await self._keep_files(replica, led, files)
+        # Only after the commit, because messages that are recorded as archived can be trimmed (H6).
+        accepted(await replica.propose(NoteArchived(self._now_ms(), tuple(batch.positions))))
+        self.counters.batches += 1
+        self.counters.messages += len(batch.messages)
+        self.counters.bytes += batch.bytes
+        self.counters.trimmed += batch.trimmed
+        for position in batch.positions:
+            if position.context_id in led.lost:
+                del led.lost[position.context_id]
+                logger.info(
+                    "the archive has the messages of %s again",
+                    position.context_id,
+                    extra={"event": "archive_messages_found"},
+                )
+            context = replica.context(position.context_id)
+            led.backlog.copied(
+                replica, context, position.context_id, batch.sizes[position.context_id]
+            )
+            if position.context_id in led.again:
+                self._continue_again(replica, led, context, position)
+        return TurnResult(has_written=True, has_more=batch.is_full(self._limits))
+
+    def _note_missing(
+        self,
+        replica: Replica,
+        led: LedShard,
+        error: MessagesMissing,
+        contexts: list[ArchivedContext],
+    ) -> None:
+        """Copy messages that the nodes still have again. Contexts that lack trimmed messages are
+        neither copied nor trimmed any more."""
+        self._health.count(error.cause)
+        if not error.held.keys() <= led.lost.keys():
+            logger.error("%s", error, extra={"event": "archive_messages_missing"})
+        led.files.clear()  # The archive may have lost files too.
+        incarnations = {one.context_id: one.incarnation for one in contexts}
+        for context_id, held in error.held.items():
+            led.again.pop(context_id, None)
+            context = replica.context(context_id)
+            if context is None or context.meta.incarnation != incarnations[context_id]:
+                continue  # purged in the meantime: nothing is missing
+            if held >= context.meta.archive.trimmed_seq:
+                led.again[context_id] = held
+                led.lost.pop(context_id, None)
+                continue
+            if context_id not in led.lost:
+                logger.error(
+                    "the archive lost trimmed messages of %s after seq %d; restore its rows from a"
+                    " backup",
+                    context_id,
+                    held,
+                    extra={"event": "archive_messages_lost"},
+                )
+            led.lost.pop(context_id, None)
+            led.lost[context_id] = None
+            led.missed_ms = self._now_ms()
+
+    def _continue_again(
+        self, replica: Replica, led: LedShard, context: Context | None, position: Archived
+    ) -> None:
+        if context is None or position.seq >= archived_upto(
+            context.meta, replica.machine.archive_epoch
+        ):
+            del led.again[position.context_id]
+        else:
+            led.again[position.context_id] = position.seq
+            led.backlog.add(position.context_id, ())
+
+    async def _erase(self, replica: Replica, led: LedShard) -> bool:
+        """Erase purged contexts. Returns whether there were any."""
+        purged = list(replica.machine.erasures)[: self._limits.messages]
+        if purged:
+            await self._archive.erase(replica.shard, led.term, purged)
+            accepted(await replica.propose(NoteArchived(self._now_ms(), erased=tuple(purged))))
+            self.counters.erased += len(purged)
+        return bool(purged)
+
+    async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
+        """Copy the next records of erasures, which restores repeat."""
+        if replica.machine.changes.audit:
+            await replica.stored()
+        if replica.store.query(NEWEST)[0][0] == (led.last_erasure or 0):
+            return TurnResult()
+        if led.last_erasure is None:
+            led.last_erasure = await self._archive.last_erasure(replica.shard)
+        query = oldest_first(led.last_erasure + 1, self._limits.messages)
+        if events := read_events(replica.store.query(*query)):
+            await self._archive.write_erasures(replica.shard, led.term, events)
+            led.last_erasure = events[-1].number
+        return TurnResult(bool(events), len(events) == self._limits.messages)
+
+    async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
+        """Copy all named policies if one has changed: there are few."""
+        rows = [
+            (name, one.record.generation, _encode(one.record))
+            for name, one in sorted(system.machine.policies.items())
+        ]
+        current = (led.term, self.archive_id, rows)
+        if self._policies == current:
+            return TurnResult()
+        await self._archive.write_policies(SYSTEM_SHARD, led.term, rows)
+        self._policies = current
+        return TurnResult(has_written=True)
+
+    async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
+        """Copy the files of a batch. Returns False if the batch must wait for another turn: more
+        contents are left, or a context has just lost a file. Raises `Unavailable` if the object
+        storage is."""
+        left = TURN_BYTES
+        for key, _, sizes in files:
+            for digest in await self._archive.add_files(replica.shard, led.term, key, sizes):
+                if left <= 0:
+                    return False
+                if await self._copy_file(replica, led, digest, sizes[digest]):
+                    left -= sizes[digest]
+                    continue
+                context = replica.context(key[0])
+                if context is None or digest not in context.files:
+                    return False
+                logger.error(
+                    "the content of the file %s is corrupt or missing",
+                    digest.hex(),
+                    extra={"event": "archive_file_missing", "context_id": key[0]},
+                )
+        return True
+
+    async def _keep_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> None:
+        """Erase the files that the contexts of a written batch have lost."""
+        if len(led.files) >= REMEMBERED_MAX:
+            led.files.clear()
+        for key, changes, sizes in files:
+            await self._archive.keep_files(replica.shard, led.term, key, list(sizes))
+            led.files[key] = changes
+
+    async def _copy_file(self, replica: Replica, led: LedShard, digest: bytes, size: int) -> bool:
+        """Returns False if the content is gone or corrupt, which must not hold up its shard."""
+        for start in range(0, size, PIECE_BYTES):
+            span = Span(digest, size, start, min(size, start + PIECE_BYTES))
+            try:
+                data = await read_content(replica, self._bucket, span)
+            except ApiError as error:
+                if not is_corrupt_file(error):
+                    raise
+                return False
+            if data is None:
+                return False
+            chunks = split_chunks(digest, start, data)
+            await self._archive.put_chunks(replica.shard, led.term, chunks)
+        return True

@@ -1,0 +1,434 @@
+"""Writes and reads the archive in Postgres.
+
+Every transaction that writes raises its shard's fence first, so that a replaced leader changes
+nothing. Only an erasure changes existing rows. A schema of a newer version is not touched.
+"""
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import asyncpg  # type: ignore[import-untyped]
+import msgspec
+
+from context_node.jobs.archive import schema as sql
+from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
+from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing, archive_errors
+from context_node.jobs.archive.rows import (
+    ArchivedContext,
+    ArchivedMessage,
+    context_columns,
+    erased_row,
+    held_columns,
+    joined_columns,
+    listed_column,
+    message_columns,
+    patched_columns,
+    read_messages,
+    with_digest,
+)
+from context_node.state.shard.commands import StoredMessage
+from context_node.storage.databases.audit import NumberedEvent
+
+CLOSE_S = 2.0
+
+SILENT_S_MAX = 15.0
+"""Time after which Postgres ends a silent transaction: its leader hangs or lost power."""
+
+ROWS_AT_ONCE = 100
+"""Number of messages in one statement of a batch that is written step by step. Other tasks run
+between two statements."""
+
+ADVISORY_LOCK = 0x636F6E74
+"""Key of `pg_advisory_xact_lock`. Of several nodes that start together, one migrates at a time."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresOptions:
+    """How to reach Postgres."""
+
+    dsn: str
+    """A libpq connection URI. Its `sslmode` and `sslrootcert` decide how the server is verified."""
+    schema: str = "contextstore"
+    pool_max: int = 4
+    """Maximum number of connections."""
+    connect_timeout_s: float = 10.0
+    command_timeout_s: float = 60.0
+
+
+class Postgres:
+    """The archive of one cluster. Call `open` first and `close` at the end."""
+
+    def __init__(self, options: Callable[[], PostgresOptions]) -> None:
+        """`options` is called at every `open`, so that a new password needs no restart. It may
+        raise `ArchiveError`."""
+        self._options = options
+        self._schema = ""
+        self._timeout_s = 0.0
+        self._connector = Connector()
+        self._pool: asyncpg.Pool[Any] | None = None
+        self._likely_new: dict[int, tuple[int, str]] = {}
+        """By shard: the term whose last batch found no existing rows, so that the next one will
+        hardly find any either; and the transaction that raised the fence."""
+
+    async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
+        """Connect and migrate the schema to this version. With `only_reads`, only check that it
+        belongs to this cluster.
+
+        Returns the archive's id, which is stored in its tables and copied with them. Raises
+        `ArchiveError`; `open` may then be called again.
+        """
+        await self.close()
+        options = self._options()
+        self._likely_new.clear()
+        self._schema = '"' + options.schema.replace('"', '""') + '"'
+        self._timeout_s = options.command_timeout_s
+        self._connector = Connector()
+        with archive_errors(), uri_errors():
+            self._pool = await open_pool(
+                options.dsn,
+                self._connector,
+                options.pool_max,
+                options.connect_timeout_s,
+                self._timeout_s,
+            )
+            try:
+                async with self._transaction() as connection:
+                    if only_reads:
+                        held = dict(await connection.fetch(self._sql(sql.META)))
+                        self._check_owner(held.get("cluster_id"), options.schema, cluster_id)
+                        return str(held["archive_id"])
+                    return await self._migrate(connection, options.schema, cluster_id)
+            except BaseException:
+                await self.close()
+                raise
+
+    async def close(self) -> None:
+        """Close all connections. Transactions that take longer than `CLOSE_S` are rolled back."""
+        pool, self._pool = self._pool, None
+        if pool is None:
+            return
+        try:
+            async with asyncio.timeout(CLOSE_S):
+                await pool.close()
+        except (TimeoutError, asyncpg.PostgresError, asyncpg.InterfaceError, OSError):
+            pool.terminate()
+            # The sockets are closed in the next turn of the loop.
+            await asyncio.sleep(0)
+
+    async def ping(self) -> None:
+        """Check that Postgres responds and accepts the login. Raises `ArchiveError`."""
+        with archive_errors():
+            if self._pool is not None:
+                # An open connection keeps working after a change of the password.
+                await self._pool.expire_connections()
+            async with self._connection() as connection:
+                await connection.execute("SELECT 1")
+
+    async def _migrate(self, connection: Any, schema: str, cluster_id: str) -> str:
+        """Create or migrate the tables. Returns the archive's id."""
+        if (encoding := await connection.fetchval("SHOW server_encoding")) != "UTF8":
+            raise ArchiveError(
+                "encoding",
+                f"the database has the encoding {encoding}, which cannot store every message:"
+                " create one with ENCODING 'UTF8'",
+            )
+        await connection.execute("SELECT pg_advisory_xact_lock($1)", ADVISORY_LOCK)
+        # Check first: `IF NOT EXISTS` needs the permission to create even for existing objects, and
+        # the role may have lost it since.
+        if not await connection.fetchval(sql.HAS_SCHEMA, schema):
+            await connection.execute(self._sql(sql.MAKE_SCHEMA))
+        if not await connection.fetchval(sql.HAS_META, schema):
+            await connection.execute(self._sql(sql.MAKE_META))
+        held = dict(await connection.fetch(self._sql(sql.META)))
+        self._check_owner(held.get("cluster_id", cluster_id), schema, cluster_id)
+        version = int(held.get("version", 0))
+        if version > len(sql.MIGRATIONS):
+            raise ArchiveError(
+                "newer_schema",
+                f"schema {schema} has version {version}, but this node only knows"
+                f" {len(sql.MIGRATIONS)}: run a newer version",
+            )
+        for migration in sql.MIGRATIONS[version:]:
+            await connection.execute(self._sql(migration))
+        archive_id: str = held.get("archive_id") or uuid.uuid4().hex
+        if version < len(sql.MIGRATIONS):
+            meta = [
+                ("cluster_id", cluster_id),
+                ("version", str(len(sql.MIGRATIONS))),
+                ("archive_id", archive_id),
+            ]
+            await connection.executemany(self._sql(sql.PUT_META), meta)
+        return archive_id
+
+    @staticmethod
+    def _check_owner(owner: str | None, schema: str, cluster_id: str) -> None:
+        if owner != cluster_id:
+            raise ArchiveError(
+                "foreign",
+                f"schema {schema} holds the archive of cluster {owner}, not of {cluster_id}; set"
+                " another archive_schema",
+            )
+
+    async def write(
+        self,
+        shard: int,
+        term: int,
+        messages: Sequence[ArchivedMessage],
+        contexts: Sequence[ArchivedContext],
+    ) -> None:
+        """Write messages, and how far their contexts are archived, in one transaction. Raises
+        `Fenced`, `MessagesMissing`, `ArchiveError`."""
+        # Rows can exist already: from another leader, or from a batch whose commit was not
+        # confirmed. Handling that costs Postgres an index look-up and a log record per row, and
+        # each statement costs another round trip. So it is done only if rows are likely to exist.
+        expected, raised_by = self._likely_new.pop(shard, (None, ""))
+        if expected != term or not await self._add(shard, term, raised_by, messages, contexts):
+            await self._put(shard, term, messages, contexts)
+
+    async def _add(
+        self,
+        shard: int,
+        term: int,
+        raised_by: str,
+        messages: Sequence[ArchivedMessage],
+        contexts: Sequence[ArchivedContext],
+    ) -> bool:
+        """Write a batch of new rows in one statement.
+
+        Returns False, and writes nothing, if the batch is not in order or changes messages, if
+        rows exist after all, or if another transaction has raised the fence.
+        """
+        joined = joined_columns(messages, contexts)
+        if joined is None or any(one.patched or one.erasures for one in contexts):
+            return False
+        _, _, held, revisions = held_columns(contexts)
+        columns = (*context_columns(contexts, shard), term, raised_by, held, *joined, revisions)
+        async with self._statement() as connection:
+            try:
+                row = await connection.fetchrow(
+                    self._sql(sql.ADD_BATCH), *columns, listed_column(contexts)
+                )
+            except asyncpg.UniqueViolationError:
+                return False
+        if row is None:
+            return False
+        if row["behind"]:
+            raise MessagesMissing(dict(zip(row["behind"], row["has"], strict=True)))
+        self._likely_new[shard] = term, row["raised_by"]
+        return True
+
+    async def _put(
+        self,
+        shard: int,
+        term: int,
+        messages: Sequence[ArchivedMessage],
+        contexts: Sequence[ArchivedContext],
+    ) -> None:
+        """Write a batch in steps. Some of its rows may exist."""
+        has_met = False
+        async with self._fenced(shard, term) as (connection, raised_by):
+            if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
+                raise MessagesMissing(dict(behind))
+            # First, because rows that an earlier leader wrote must equal those of the batch.
+            for context in contexts:
+                await self._erase_messages(connection, context)
+            for at in range(0, len(messages), ROWS_AT_ONCE):
+                has_met |= await self._put_messages(connection, messages[at : at + ROWS_AT_ONCE])
+            if patched := patched_columns(contexts):
+                await connection.execute(self._sql(sql.PUT_PATCHED), *patched)
+            await connection.execute(
+                self._sql(sql.PUT_CONTEXTS),
+                *context_columns(contexts, shard),
+                listed_column(contexts),
+            )
+        if not has_met:
+            self._likely_new[shard] = term, raised_by
+
+    async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:
+        """Apply a context's erasures to its rows. The nodes may not have these any more."""
+        seqs = sorted({each.seq for each in context.erasures})
+        for at in range(0, len(seqs), ROWS_AT_ONCE):
+            rows = await connection.fetch(
+                self._sql(sql.SOME_MESSAGES),
+                *(context.context_id, context.incarnation, seqs[at : at + ROWS_AT_ONCE]),
+            )
+            await connection.executemany(
+                self._sql(sql.CHANGE_MESSAGE),
+                [erased_row(context, seq, raw.encode(), data) for seq, raw, data in rows],
+            )
+
+    async def _put_messages(self, connection: Any, messages: Sequence[ArchivedMessage]) -> bool:
+        """Insert messages that are not there. Returns whether some were. These must be equal: an
+        older leader wrote them and did not record its position."""
+        columns = message_columns(messages)
+        done = await connection.execute(self._sql(sql.PUT_MESSAGES), *columns)
+        if done == f"INSERT 0 {len(messages)}":
+            return False
+        asked = (columns[0], columns[1], columns[2], columns[6])
+        if (seq := await connection.fetchval(self._sql(sql.DIFFERING), *asked)) is not None:
+            raise ArchiveError(
+                "differs",
+                f"the archive and this cluster have different messages {seq} of a context: was the"
+                " archive, or this node's data, restored from a copy? This shard is no longer"
+                " archived or trimmed; set another archive_schema",
+            )
+        return True
+
+    async def write_policies(
+        self, shard: int, term: int, policies: Sequence[tuple[str, int, bytes]]
+    ) -> None:
+        """Copy named policies, given as (name, generation, packed record). Raises `Fenced`,
+        `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
+            await connection.executemany(self._sql(sql.PUT_POLICY), rows)
+
+    async def last_erasure(self, shard: int) -> int:
+        """The number of the shard's newest record of an erasure; 0 without one. Raises
+        `ArchiveError`."""
+        async with self._statement() as connection:
+            return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
+
+    async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
+        """Copy records of erasures. Raises `Fenced`, `ArchiveError`."""
+        rows = [
+            (number, one.at_ms, one.subject, one.seq, with_digest(_encode(one), one.subject))
+            for number, one in events
+        ]
+        async with self._fenced(shard, term) as (connection, _):
+            await connection.execute(self._sql(sql.PUT_ERASURES), shard, *zip(*rows, strict=True))
+
+    async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
+        """Erase contexts, given as (id, incarnation). Raises `Fenced`, `ArchiveError`."""
+        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
+        async with self._fenced(shard, term) as (connection, _):
+            for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
+                await connection.execute(self._sql(statement), names, incarnations)
+            await self._drop_files(connection, shard, contexts, [])
+
+    async def add_files(
+        self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
+    ) -> list[bytes]:
+        """Note that a context, given as (id, incarnation), has these files, by digest. Returns the
+        digests whose chunks must follow. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            statement = self._sql(sql.ADD_FILES)
+            rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
+        return [digest for (digest,) in rows]
+
+    async def put_chunks(
+        self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
+    ) -> None:
+        """Write (digest, number, data) of added files. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            rows = [(shard, *chunk) for chunk in chunks]
+            await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
+
+    async def keep_files(
+        self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
+    ) -> None:
+        """Erase all other files of a context. Raises `Fenced`, `ArchiveError`."""
+        async with self._fenced(shard, term) as (connection, _):
+            await self._drop_files(connection, shard, [context], digests)
+
+    async def _drop_files(
+        self,
+        connection: Any,
+        shard: int,
+        contexts: Sequence[tuple[str, int]],
+        kept: Sequence[bytes],
+    ) -> None:
+        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
+        if rows := await connection.fetch(self._sql(sql.DROP_FILES), names, incarnations, kept):
+            digests = [digest for (digest,) in rows]
+            await connection.execute(self._sql(sql.DROP_CHUNKS), shard, digests)
+
+    async def read(
+        self,
+        context_id: str,
+        incarnation: int,
+        first: int,
+        last: int,
+        *,
+        bytes_max: int,
+        descending: bool = False,
+    ) -> list[StoredMessage]:
+        """Read messages [first, last] in the given direction, until they have `bytes_max` bytes or
+        more; at least one if there is any. Raises `ArchiveError`."""
+        statement = self._sql(sql.READ_DESCENDING if descending else sql.READ)
+        async with self._statement() as connection:
+            rows = await connection.fetch(
+                statement, context_id, incarnation, first, last, bytes_max
+            )
+        found = read_messages(context_id, incarnation, rows)
+        return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
+
+    def _sql(self, statement: str) -> str:
+        """A statement for the schema of this archive."""
+        return statement.format(schema=self._schema)
+
+    @asynccontextmanager
+    async def _fenced(self, shard: int, term: int) -> AsyncIterator[tuple[Any, str]]:
+        """A connection in a transaction that has raised the fence, and that transaction's id."""
+        with archive_errors():
+            async with self._transaction() as connection:
+                raised_by = await connection.fetchval(self._sql(sql.RAISE_FENCE), shard, term)
+                if raised_by is None:
+                    raise Fenced(shard)
+                yield connection, raised_by
+
+    @asynccontextmanager
+    async def _statement(self) -> AsyncIterator[Any]:
+        """A connection for one statement. It needs no explicit transaction if the session keeps its
+        timeout."""
+        with archive_errors():
+            async with self._connection() as connection:
+                if self._connector.has_pooler:
+                    async with self._limited(connection):
+                        yield connection
+                else:
+                    yield connection
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[Any]:
+        """A connection in a transaction, which is committed at the end."""
+        async with self._connection() as connection, self._limited(connection):
+            yield connection
+
+    @asynccontextmanager
+    async def _limited(self, connection: Any) -> AsyncIterator[None]:
+        """A transaction that Postgres ends if it is slow or silent.
+
+        A leader that lost power does not close its connection. The next leader would wait for its
+        lock until TCP gives up, by default for two hours.
+        """
+        silent_s = min(self._timeout_s, SILENT_S_MAX)
+        await connection.execute(
+            f"BEGIN; SET LOCAL statement_timeout = {round(1000 * self._timeout_s)};"
+            f" SET LOCAL idle_in_transaction_session_timeout = {round(1000 * silent_s)}"
+        )
+        yield
+        await connection.execute("COMMIT")
+
+    @asynccontextmanager
+    async def _connection(self) -> AsyncIterator[Any]:
+        """A connection from the pool. After any error it is closed at once, which rolls back.
+        Cancelling or rolling back explicitly would wait again for a server that does not
+        respond."""
+        if self._pool is None:
+            raise ArchiveError("closed", "the archive is not connected")
+        async with self._pool.acquire(timeout=self._timeout_s) as connection:
+            try:
+                yield connection
+            except BaseException:
+                # If the connection has already ended, it is back in the pool and `terminate`
+                # raises. That would hide the first error.
+                with suppress(asyncpg.InterfaceError):
+                    connection.terminate()
+                raise

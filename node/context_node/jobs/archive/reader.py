@@ -1,0 +1,247 @@
+"""Reads a whole archive, for `contextstore archive restore` and `archive verify`.
+
+Memory is bounded, whatever the size of the archive. The list of contexts is a snapshot, ordered by
+the bytes of their ids.
+"""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+import asyncpg  # type: ignore[import-untyped]
+import msgspec
+
+from context_node.jobs.archive import schema as sql
+from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
+from context_node.jobs.archive.errors import ArchiveError, archive_errors
+from context_node.jobs.archive.postgres import PostgresOptions
+from context_node.jobs.archive.rows import read_messages, verified
+from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.audit import AuditEvent
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.context import CopiedMessage
+
+CONTEXTS_AT_ONCE: Final = 200
+PAGE_MESSAGES: Final = 1_000
+PAGE_BYTES: Final = 1 << 20
+COMMAND_TIMEOUT_S: Final = 600.0
+"""Sorting the ids of millions of contexts takes Postgres a while."""
+
+AHEAD_MAX: Final = 100_000
+"""Maximum number of messages that are examined beyond a context's archived position. They are the
+rest of one batch."""
+
+_event = msgspec.msgpack.Decoder(AuditEvent).decode
+_policy = msgspec.msgpack.Decoder(PolicyRecord).decode
+
+
+class ArchivedContextRow(NamedTuple):
+    """A context whose messages up to `archived_seq` are archived. `node_data` is None if it is
+    large; see `ArchiveReader.record`."""
+
+    id: str
+    incarnation: int
+    archived_seq: int
+    node_data: bytes | None
+
+
+class Stray(NamedTuple):
+    """Messages of one context beyond its archived position: their number and the newest."""
+
+    id: str
+    incarnation: int
+    messages: int
+    newest_seq: int
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """The size of an archive."""
+
+    contexts: int
+    messages: int
+
+
+class ArchiveReader:
+    """Reads one archive. Call `open` first and `close` at the end. All methods raise
+    `ArchiveError`."""
+
+    def __init__(self, options: PostgresOptions, connections: int) -> None:
+        """`connections`: maximum number of parallel reads of messages. One more lists contexts."""
+        self.cluster_id = ""
+        self._options = options
+        self._connections = connections
+        self._schema = '"' + options.schema.replace('"', '""') + '"'
+        self._pool: asyncpg.Pool[Any] | None = None
+
+    async def open(self) -> None:
+        """Connect, and check that this version can read the archive."""
+        options = self._options
+        with archive_errors(), uri_errors():
+            size_max = self._connections + 1
+            self._pool = await open_pool(
+                options.dsn, Connector(), size_max, options.connect_timeout_s, COMMAND_TIMEOUT_S
+            )
+            is_there = await self._value(sql.HELD, f"{self._schema}.meta")
+        if not is_there:
+            raise ArchiveError(
+                "missing", f"there is no archive in schema {options.schema} of this database"
+            )
+        meta = dict(await self._rows(sql.META))
+        self.cluster_id = meta.get("cluster_id", "")
+        version = int(meta.get("version", 0))
+        if version > len(sql.MIGRATIONS):
+            raise ArchiveError(
+                "newer_schema",
+                f"schema {options.schema} has version {version}, but this program only knows"
+                f" {len(sql.MIGRATIONS)}: use a newer one",
+            )
+
+    async def close(self) -> None:
+        """Close all connections."""
+        pool, self._pool = self._pool, None
+        if pool is not None:
+            pool.terminate()
+
+    async def totals(self, prefix: str = "") -> Totals:
+        """The number of contexts and messages."""
+        ((contexts, messages),) = await self._rows(sql.TOTALS, prefix)
+        return Totals(contexts, messages)
+
+    async def policies(self) -> list[PolicyRecord]:
+        """All named policies, including deleted ones."""
+        try:
+            return [
+                _policy(verified(data, name) or b"")
+                for name, data in await self._rows(sql.POLICIES)
+            ]
+        except msgspec.MsgspecError as error:
+            raise ArchiveError("damaged", f"a named policy cannot be read: {error}") from error
+
+    async def erasures(self) -> list[AuditEvent]:
+        """The records of all erasures."""
+        try:
+            return [
+                _event(verified(data, subject) or b"")
+                for subject, data in await self._rows(sql.ERASURES)
+            ]
+        except msgspec.MsgspecError as error:
+            raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
+
+    async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
+        """All contexts; of the same id the newest incarnation first. If you stop early, close the
+        generator (`aclosing`)."""
+        async with self._listed(sql.CONTEXTS, prefix) as rows:
+            async for row in rows:
+                yield ArchivedContextRow(*row)
+
+    async def record(self, row: ArchivedContextRow) -> bytes | None:
+        """The stored record of a context; None if its row is damaged."""
+        found = row.node_data
+        if found is None:
+            found = await self._value(sql.RECORD, row.id, row.incarnation)
+        if found is None:
+            raise ArchiveError("gone", f"context {row.id} was erased from the archive")
+        return verified(found, row.id, row.incarnation)
+
+    async def preamble(self, row: ArchivedContextRow) -> bytes | None:
+        """The stored instructions and tools of a context; None if they are damaged or missing."""
+        found = await self._value(sql.PREAMBLE, row.id, row.incarnation)
+        return None if found is None else verified(found, row.id, row.incarnation)
+
+    async def patched(self, context_id: str, incarnation: int) -> list[PatchedRow] | None:
+        """The patched metadata of a context's messages; None if any is damaged."""
+        found = []
+        for seq, data in await self._rows(sql.PATCHED, context_id, incarnation):
+            if (members := verified(data, context_id, incarnation, seq)) is None:
+                return None
+            found.append(PatchedRow(seq, 1, members))
+        return found
+
+    async def file(self, context_id: str, incarnation: int, digest: bytes) -> bytes | None:
+        """The content of a file of a context; None if it is missing or damaged."""
+        rows = await self._rows(sql.FILE_CHUNKS, context_id, incarnation, digest)
+        content = b"".join([data for (data,) in rows])
+        return content if sha256(content).digest() == digest else None
+
+    async def position(self, context_id: str, incarnation: int) -> int | None:
+        """The last archived seq of a context now; None if it is not there."""
+        found = await self._value(sql.POSITION, context_id, incarnation)
+        return None if found is None else int(found)
+
+    async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
+        """Messages beyond the archived position of their context, or without a context. Scans the
+        whole table. If you stop early, close the generator (`aclosing`)."""
+        async with self._listed(sql.STRAY, prefix) as rows:
+            async for row in rows:
+                yield Stray(*row)
+
+    async def newest_seq(self, context_id: str, incarnation: int) -> int:
+        """The newest message of a context, also beyond its archived position; 0 if there is
+        none."""
+        return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
+
+    async def whole_upto(self, row: ArchivedContextRow, last_seq: int) -> int:
+        """The last seq, at most `last_seq`, up to which no message is missing. It can be beyond the
+        archived position, because of an unfinished batch."""
+        whole = row.archived_seq
+        for (seq,) in await self._rows(
+            sql.SEQS_AFTER, row.id, row.incarnation, whole, last_seq, AHEAD_MAX
+        ):
+            if seq != whole + 1:
+                break
+            whole = seq
+        return whole
+
+    async def messages(
+        self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
+    ) -> dict[int, CopiedMessage]:
+        """The messages of [first, last] that are there, as `read_messages` returns them. Reads at
+        most `PAGE_MESSAGES` seqs, and stops at `bytes_max` bytes; at least one message if there is
+        any among these seqs."""
+        upto = min(last, first + PAGE_MESSAGES - 1)
+        rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)
+        return read_messages(context_id, incarnation, rows)
+
+    async def history(
+        self, context_id: str, incarnation: int, first: int, last: int
+    ) -> AsyncIterator[tuple[int, CopiedMessage | None]]:
+        """Each seq of [first, last] with its message: None if that is missing, and empty if it is
+        damaged."""
+        while first <= last:
+            page = await self.messages(context_id, incarnation, first, last, bytes_max=PAGE_BYTES)
+            if page:
+                end = max(page) + 1
+            else:
+                end = await self._value(sql.NEXT_SEQ, context_id, incarnation, first) or last + 1
+            for seq in range(first, min(end, last + 1)):
+                yield seq, page.get(seq)
+            first = end
+
+    @asynccontextmanager
+    async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
+        """The rows of one snapshot, a few at a time. Their reader may take any time."""
+        moment = {"isolation": "repeatable_read", "readonly": True}
+        with archive_errors():
+            async with self._held().acquire() as connection, connection.transaction(**moment):
+                await connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+                # `connection.cursor` would prepare a named statement and leave it in a pooler's
+                # session.
+                asked = await connection.prepare(statement.format(schema=self._schema))
+                yield asked.cursor(prefix, prefetch=CONTEXTS_AT_ONCE)
+
+    async def _rows(self, statement: str, *values: Any) -> list[Any]:
+        with archive_errors():
+            async with self._held().acquire() as connection:
+                return list(await connection.fetch(statement.format(schema=self._schema), *values))
+
+    async def _value(self, statement: str, *values: Any) -> Any:
+        rows = await self._rows(statement, *values)
+        return rows[0][0] if rows else None
+
+    def _held(self) -> "asyncpg.Pool[Any]":
+        if self._pool is None:
+            raise ArchiveError("closed", "the archive is not connected")
+        return self._pool

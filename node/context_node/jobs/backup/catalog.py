@@ -1,0 +1,332 @@
+"""Finds the backups of a destination, also if its listings omit some, and verifies them.
+
+    manifests/ID.json    a complete backup; written last
+    running/ID           a backup that has begun; `prune` cancels it by removing this file
+    progress/ID.json     the objects that it has written or builds on so far
+    damaged/ID           what `verify` found
+    objects/ID/RANDOM    the objects that it wrote; later backups use them too
+    latest               the id of the backup that began or finished last
+    known                the ids that the last `prune` found
+
+An id is known from any of these names, from the last two files, or from a backup's `seen`. Its
+files are then asked for by name.
+
+`survey` checks that the objects of a backup are there, `check_backup` that their content is right.
+"""
+
+import asyncio
+import re
+import secrets
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from context_node.admission.scheduler import gather_all
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
+from context_node.jobs.backup.format import (
+    Manifest,
+    Restored,
+    StoredObject,
+    check_versions,
+    decode_manifest,
+)
+from context_node.jobs.backup.layers import OBJECTS, read_object
+
+LATEST: Final = "latest"
+KNOWN: Final = "known"
+REQUESTS_MAX: Final = 16
+"""Maximum number of small requests to a destination at once."""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")
+_ID: Final = re.compile(rf"(\d{{8}}T\d{{6}}Z)-[0-9a-f]{{8}}(?:_({_NAME.pattern}))?")
+_TIME: Final = "%Y%m%dT%H%M%SZ"
+_ROUNDS_MAX: Final = 100
+
+READS_MAX: Final = 4
+"""Maximum number of objects that are read at once."""
+
+
+def manifest_path(backup_id: str) -> str:
+    return f"manifests/{backup_id}.json"
+
+
+def running_path(backup_id: str) -> str:
+    return f"running/{backup_id}"
+
+
+def progress_path(backup_id: str) -> str:
+    return f"progress/{backup_id}.json"
+
+
+def damaged_path(backup_id: str) -> str:
+    return f"damaged/{backup_id}"
+
+
+def new_id(now_ms: int, name: str | None) -> str:
+    """The id of a backup that starts now. Raises `BackupRefused` for an invalid name."""
+    if name is not None and not _NAME.fullmatch(name):
+        raise BackupRefused(
+            "A name has up to 200 letters, digits and ._- and begins with a letter or a digit."
+        )
+    time = datetime.fromtimestamp(now_ms // 1000, UTC).strftime(_TIME)
+    return f"{time}-{secrets.token_hex(4)}" + (f"_{name}" if name else "")
+
+
+def started_by_ms(backup_id: str) -> int:
+    """The latest time at which the backup with this id can have started, in Unix milliseconds."""
+    time = datetime.strptime(backup_id.partition("-")[0], _TIME).replace(tzinfo=UTC)
+    return int(time.timestamp()) * 1000 + 999
+
+
+def name_in(backup_id: str) -> str:
+    """The name of a backup: the one that was given, or else its id."""
+    return backup_id.partition("_")[2] or backup_id
+
+
+def writer_of(path: str) -> str:
+    """The id of the backup that wrote an object."""
+    return path.split("/")[1]
+
+
+def is_id(text: str) -> bool:
+    return _ID.fullmatch(text) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A backup as its destination has it."""
+
+    id: str
+    is_finished: bool
+    """Whether it has a manifest, readable or not."""
+    manifest: Manifest | None
+    """Its progress if it is unfinished. None if that is missing, or if the file is unreadable."""
+    problem: BackupRefused | None
+    """Why it cannot be used, as far as that is known without reading its objects."""
+    written_at_ms: int = 0
+    """Of an unfinished one: the time of its last sign of life, by the clock of the store."""
+
+    @property
+    def name(self) -> str:
+        return name_in(self.id)
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether it is finished, and not known to be damaged or to lack something."""
+        return self.is_finished and not (
+            self.problem or not self.manifest or self.manifest.omissions
+        )
+
+    def objects(self) -> Iterable[StoredObject]:
+        return () if self.manifest is None else self.manifest.objects()
+
+    @property
+    def started_at_ms(self) -> int:
+        if self.manifest is not None:
+            return self.manifest.started_at_ms
+        return started_by_ms(self.id)
+
+
+def oldest_first(entries: list[Entry]) -> list[Entry]:
+    """Whatever the clocks said, a backup comes after those that it has seen."""
+    times = {entry.id: entry.started_at_ms for entry in entries}
+    counts = dict.fromkeys(times, 0)
+    for entry in entries:
+        for earlier in times.keys() & (entry.manifest.seen if entry.manifest else ()):
+            times[earlier] = min(times[earlier], entry.started_at_ms)
+            counts[entry.id] += 1
+    return sorted(entries, key=lambda entry: (times[entry.id], counts[entry.id], entry.id))
+
+
+def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
+    """The newest finished backup of each cluster that no other one continues, the oldest first.
+
+    A cluster continues the one from which it was restored, unless that one has made a backup since.
+    `restored` is that of a cluster which may have no backup yet."""
+    manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
+    newest = {one.cluster_id: one for one in manifests}
+    for successor, start in {(None, restored), *((m.cluster_id, m.restored) for m in manifests)}:
+        if start is None:
+            continue
+        last = newest.get(start.cluster_id)
+        if last and last.cluster_id != successor and last.started_at_ms <= start.at_ms:
+            del newest[last.cluster_id]
+    return [one for one in manifests if newest.get(one.cluster_id) is one]
+
+
+def clusters_text(newest: Iterable[Manifest]) -> str:
+    """Clusters with their newest backups, as part of a sentence."""
+    return "; ".join(
+        f"{one.cluster_id[:8]} (newest backup {one.name}, {one.contexts:,} contexts)"
+        for one in newest
+    )
+
+
+async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> list[Entry]:
+    """All backups, the oldest first. `hints` are further ids to ask for. Raises `BackupError`.
+
+    It looks again until it finds no new id, because a backup may begin while it reads.
+    """
+    asked: set[str] = set()
+    entries: list[Entry] = []
+    known = set(hints)
+    for _ in range(_ROUNDS_MAX):
+        known |= await _listed_ids(destination)
+        new = sorted(filter(is_id, known - asked))
+        if not new:
+            return oldest_first(entries)
+        asked.update(new)
+        for start in range(0, len(new), REQUESTS_MAX):
+            batch = new[start : start + REQUESTS_MAX]
+            for entry in await asyncio.gather(*(_entry(destination, one) for one in batch)):
+                if entry is not None:
+                    entries.append(entry)
+                    known.update(entry.manifest.seen if entry.manifest else ())
+    raise BackupFailed(f"The backups in {destination.url} keep changing; try again.")
+
+
+async def find_backup(destination: Destination, name: str | None) -> Manifest:
+    """The newest finished backup with this name or id, or of all. `check_backup` reads its objects.
+
+    Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
+    backup is never chosen instead. Also raises `BackupFailed`."""
+    entries = await list_entries(destination)
+    named = [entry for entry in entries if name in (None, entry.name, entry.id)]
+    if not named:
+        what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
+        raise BackupRefused(f"{destination.url} has {what}.")
+    finished = [entry for entry in named if entry.is_finished]
+    if not finished:
+        raise BackupRefused(f"Backup {named[-1].name} in {destination.url} is unfinished.")
+    entry = finished[-1]
+    if entry.manifest is None:
+        assert entry.problem is not None
+        raise type(entry.problem)(f"Backup {entry.name} cannot be read: {entry.problem}")
+    check_versions(entry.manifest.versions, f"Backup {entry.name}")
+    return entry.manifest
+
+
+class Survey(NamedTuple):
+    """All that a destination has."""
+
+    entries: list[Entry]
+    """The oldest first. `problem` also covers missing objects."""
+    objects: dict[str, int]
+    """The sizes of the listed objects, by path. They were listed before `entries`."""
+    folders: set[str]
+    """The ids of the backups that wrote them."""
+
+
+async def survey(destination: Destination) -> Survey:
+    """List backups and objects, and compare them. Reads no object. Raises `BackupError`."""
+    listed = {
+        file.path: file.bytes
+        async for file in destination.files(OBJECTS)
+        if is_id(writer_of(file.path))
+    }
+    folders = set(map(writer_of, listed))
+    entries = await list_entries(destination, folders)
+    needed = (one for entry in entries if entry.is_finished for one in entry.objects())
+    unlisted = (one for one in needed if listed.get(one.path) != one.bytes)
+    lost = noted_damage(entries) | await absent_objects(destination, unlisted)
+    for position, entry in enumerate(entries):
+        paths = [one.path for one in entry.objects() if one.path in lost]
+        if paths and entry.is_finished:
+            text = "\n".join(f"{path} is missing or damaged." for path in paths)
+            entries[position] = replace(entry, problem=BackupDamaged(text))
+    return Survey(entries, listed, folders)
+
+
+def noted_damage(entries: Iterable[Entry]) -> set[str]:
+    """The paths of the files that `check_backup` has found damaged."""
+    notes = (str(entry.problem) for entry in entries if entry.problem is not None)
+    return {line.partition(" ")[0] for note in notes for line in note.splitlines()}
+
+
+async def check_backup(
+    destination: Destination,
+    manifest: Manifest,
+    on_progress: Callable[[int], None] = lambda _bytes: None,
+) -> None:
+    """Read all objects. Raises `BackupDamaged`, which names each damaged one, and `BackupError`.
+
+    `on_progress` gets the bytes read so far. The result is noted in the destination if that is
+    writable, so that `list` shows damage and no backup builds on it.
+    """
+    problems: list[str] = []
+    objects, done = manifest.objects(), 0
+
+    async def read() -> None:
+        nonlocal done
+        for one in objects:
+            try:
+                await read_object(destination, one)
+            except BackupDamaged as error:
+                problems.append(str(error))
+            done += one.bytes
+            on_progress(done)
+
+    await gather_all(read() for _ in range(READS_MAX))
+    text, note = "\n".join(sorted(problems)), damaged_path(manifest.id)
+    with suppress(BackupError):
+        if problems:
+            await destination.put(note, text.encode())
+        elif await destination.info(note):
+            await destination.delete(note)
+    if problems:
+        raise BackupDamaged(f"Backup {manifest.name} is damaged:\n{text}")
+
+
+async def absent_objects(destination: Destination, objects: Iterable[StoredObject]) -> set[str]:
+    """The paths of those objects that are missing or have another size. Reads no content."""
+    wanted = list({one.path: one for one in objects}.values())
+    absent: set[str] = set()
+    for start in range(0, len(wanted), REQUESTS_MAX):
+        batch = wanted[start : start + REQUESTS_MAX]
+        found = await asyncio.gather(*(destination.info(one.path) for one in batch))
+        absent.update(
+            one.path
+            for one, info in zip(batch, found, strict=True)
+            if info is None or info.bytes != one.bytes
+        )
+    return absent
+
+
+async def _listed_ids(destination: Destination) -> set[str]:
+    ids: set[str] = set()
+    for path in (LATEST, KNOWN):
+        ids.update((await destination.get(path) or b"").decode(errors="replace").split())
+    for folder, suffix in (("running", ""), ("progress", ".json"), ("manifests", ".json")):
+        async for file in destination.files(folder):
+            ids.add(file.path.partition("/")[2].removesuffix(suffix))
+    return ids
+
+
+async def _entry(destination: Destination, backup_id: str) -> Entry | None:
+    # In the order of their writing: so a backup that is finishing is not missed.
+    running = await destination.info(running_path(backup_id))
+    progress_info = await destination.info(progress_path(backup_id))
+    progress = progress_info and await _read(destination, progress_path(backup_id))
+    manifest = await _read(destination, manifest_path(backup_id))
+    if isinstance(manifest, BackupRefused):
+        return Entry(backup_id, True, None, manifest)
+    if manifest is not None:
+        damage = await destination.get(damaged_path(backup_id))
+        problem = BackupDamaged(damage.decode(errors="replace")) if damage else None
+        return Entry(backup_id, True, manifest, problem)
+    if (last := progress_info or running) is None:
+        return None
+    if isinstance(progress, BackupRefused):
+        return Entry(backup_id, False, None, progress, last.modified_at_ms)
+    return Entry(backup_id, False, progress, None, last.modified_at_ms)
+
+
+async def _read(destination: Destination, path: str) -> Manifest | BackupRefused | None:
+    data = await destination.get(path)
+    try:
+        return None if data is None else decode_manifest(data, path)
+    except BackupRefused as error:
+        return error

@@ -1,0 +1,125 @@
+"""Turns the messages of one context into the rows of a load, for the archive, forks and repairs.
+
+copy = ContextCopy()
+for page in pages:
+    send(copy.messages(page))
+    for file in copy.take_new_files(): ...    # send its `chunks`
+end = copy.end(context_id, meta, window, preamble)
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from context_node.jobs.backup.row_checks import message_id
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import (
+    ArchivePosition,
+    ContextMeta,
+    CopiedMessage,
+    KeyRange,
+    Preview,
+    WindowRecord,
+    encode_record,
+    read_record,
+)
+from context_node.state.shard.file_state import HeldFile, split_chunks
+from context_node.state.shard.loads import ContextEnd, RowBatch
+from context_node.state.window.extents import Extent, extents_upto
+from context_node.state.window.items import FileRef, info_decoder
+from context_node.state.window.window import Totals
+from context_node.storage.databases.packing import pack
+from context_node.storage.databases.state_store import name_hash
+
+
+class ContextCopy:
+    """Collects what the end of a load needs to know about the messages that were sent."""
+
+    def __init__(self) -> None:
+        self.last_seq = 0
+        self.history_bytes = 0
+        """The size of the messages as JSON."""
+        self.files: dict[bytes, HeldFile] = {}
+        self._new_files: list[FileRef] = []
+
+    def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
+        """The batch with the next messages. Raises one of `MALFORMED`."""
+        batch = RowBatch(self.last_seq + 1, [], [])
+        for message in messages:
+            body, info, row = message.body, message.info, message.id_row
+            self.last_seq = seq = self.last_seq + 1
+            self.history_bytes += len(body)
+            batch.messages.append(pack(body, info))
+            if row is not None:
+                name = name_hash(message_id(body) or "")
+                batch.ids.append((name, seq, row.version, row.estimate, row.digest))
+            for file in info_decoder.decode(info).files:
+                if (held := self.files.get(file.digest)) is None:
+                    held = HeldFile(file.size_bytes, file.media_type, ())
+                    self._new_files.append(file)
+                self.files[file.digest] = replace(held, seqs=(*held.seqs, seq))
+        return batch
+
+    def take_new_files(self) -> list[FileRef]:
+        """The files that messages have had for the first time since the last call."""
+        files, self._new_files = self._new_files, []
+        return files
+
+    def end(
+        self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
+    ) -> ContextEnd:
+        """The end of the load, with the files of all messages."""
+        return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
+
+    def archived_end(
+        self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
+    ) -> ContextEnd:
+        """As `end`, for a record of the archive. That has no idempotency keys, and may be ahead of
+        the messages: the active branch then ends before those that are missing."""
+        if meta.last_seq > (last_seq := self.last_seq):
+            meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
+            window = new_window(extents_upto(window.extents, last_seq), meta.version)
+        return self.end(context_id, replace(meta, keys=KeyRange()), window, preamble)
+
+
+def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
+    """The batch with the bytes of a file from `start` on, where a chunk begins."""
+    return RowBatch(chunks=split_chunks(digest, start, data))
+
+
+def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
+    """The end with the record that a shard stores: without what belongs to another cluster."""
+    meta, window = read_record(end.record)
+    meta.incarnation = incarnation
+    meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
+    meta.rows.file_changes = max(meta.rows.file_changes, len(end.files))
+    meta.archive = ArchivePosition()  # No archive of this cluster has the context yet.
+    # The first load then computes the totals from the messages.
+    window.closed = Totals()
+    return replace(end, record=encode_record(meta, window))
+
+
+def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
+    """The record of a context without its messages after `last_seq`, and with this head."""
+    new = meta.copy()
+    new.last_seq, new.opened = last_seq, []
+    new.tree = meta.tree.up_to(last_seq, head, meta.version)
+    history = new.history
+    history.prompt_seq = min(history.prompt_seq, head)
+    history.recounted_seq = min(history.recounted_seq, last_seq)
+    history.grown_seq = min(history.grown_seq, last_seq)
+    history.overlapped_seq = min(history.overlapped_seq, last_seq)
+    history.questions = tuple(each for each in history.questions if each[0] <= last_seq)
+    history.erasures = tuple(each for each in history.erasures if each.seq <= last_seq)
+    history.erased_version = min(history.erased_version, meta.version + 1)
+    history.hiding = history.hiding and history.hiding.up_to(last_seq, meta.version + 1)
+    history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq <= last_seq)
+    if history.preview.seq not in meta.tree.branch(head):
+        history.preview = Preview()
+    return new
+
+
+def new_window(extents: list[Extent], version: int) -> WindowRecord:
+    """The record of a window that the end of its load will rewrite. The versions up to `version`
+    are not compared with it."""
+    return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

@@ -1,0 +1,536 @@
+"""Makes a backup.
+
+1. Write `running/ID`, and `progress/ID.json` with the objects of the base.
+2. Check that the base still exists. A `prune` that removes it later will see the progress.
+3. Copy the shards, and write the progress now and then.
+4. Check that all objects exist, and that `prune` has not cancelled the backup.
+5. Write the manifest.
+
+To bring the backup of one shard up to date, `ShardCopy` adds a layer with what has changed since
+its base.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup import catalog
+from context_node.jobs.backup.catalog import Entry, absent_objects, list_entries, noted_damage
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
+from context_node.jobs.backup.format import (
+    BackupBatch,
+    BackupCursor,
+    CorruptFile,
+    Manifest,
+    Policies,
+    ShardBackup,
+    StoredObject,
+    check_versions,
+    encode_manifest,
+)
+from context_node.jobs.backup.layers import (
+    OBJECT_BYTES,
+    LayerWriter,
+    Uploads,
+    encode_policies,
+    merged_cursors,
+    with_few_layers,
+    without_contexts,
+)
+from context_node.jobs.backup.pages import (
+    FILE_PAGE_BYTES,
+    WANTS_MAX,
+    BackupInput,
+    Listing,
+    Origin,
+    RowsResponse,
+    ShardReader,
+    Want,
+)
+from context_node.state.shard.file_state import HeldFile, split_chunks
+from context_node.storage.databases.rows import ContextRow, PolicyRow
+
+SHARDS_AT_ONCE: Final = 3
+"""So the node is read while objects are sent. It paces its reads itself."""
+
+PROGRESS_S: Final = 10.0
+"""Maximum time between two writes of the progress. It shows that the backup is alive."""
+
+PROGRESS_SHARE: Final = 50
+"""The progress is also written whenever this many times its size was sent."""
+
+_TICK_S: Final = 0.1
+_LAST_WRITE_S: Final = 5.0
+
+RESTARTS_MAX: Final = 10
+"""How often a context is read again because it has lost a file during the read."""
+
+ROUNDS_MAX: Final = 3
+"""How often a shard is copied while messages are erased. After that, a restore repeats the last of
+these erasures from their records."""
+
+
+class NameTaken(BackupRefused):
+    """A finished backup has the name. `manifest` is None if it is unreadable."""
+
+    def __init__(self, url: str, name: str, manifest: Manifest | None) -> None:
+        super().__init__(f"{url} has a backup {name} already; give another name.")
+        self.manifest = manifest
+
+
+class Progress(NamedTuple):
+    """How far a backup is."""
+
+    share: float
+    """In [0, 1]."""
+    contexts: int
+    messages: int
+    sent_bytes: int
+
+
+class Creation:
+    """One backup of `origin`, whose rows `backup_input` has.
+
+    - `name`: None names it by its id.
+    - `is_full`: send everything, also what an earlier backup has.
+    - `warnings`: see `Manifest.warnings`.
+    - `on_progress` is called several times a second, `on_notice` with sentences for the user.
+    """
+
+    def __init__(
+        self,
+        destination: Destination,
+        backup_input: BackupInput,
+        origin: Origin,
+        *,
+        name: str | None = None,
+        is_full: bool = False,
+        warnings: Sequence[str] = (),
+        on_progress: Callable[[Progress], None] = lambda _progress: None,
+        on_notice: Callable[[str], None] = lambda _sentence: None,
+        object_bytes: int = OBJECT_BYTES,
+    ) -> None:
+        """Raises `BackupRefused` for an invalid name, and for rows of another version."""
+        check_versions(origin.versions, "The cluster")
+        backup_id = catalog.new_id(origin.now_ms, name)
+        self._manifest = Manifest(
+            id=backup_id,
+            name=catalog.name_in(backup_id),
+            cluster_id=origin.cluster_id,
+            restored=origin.restored,
+            versions=origin.versions,
+            started_at_ms=origin.now_ms,
+            warnings=list(warnings),
+            shards=[ShardBackup()] * origin.shards,
+        )
+        self._began_s = time.monotonic()
+        self._destination = destination
+        self._input = backup_input
+        self._is_full = is_full
+        self._on_progress = on_progress
+        self._on_notice = on_notice
+        self._uploads = Uploads(destination, backup_id, object_bytes)
+        self._readers = [ShardReader(backup_input, shard) for shard in range(origin.shards)]
+        self._copies: dict[int, ShardCopy] = {}
+        self._progress_bytes = 0
+
+    async def run(self) -> Manifest:
+        """Returns the manifest. Raises `NameTaken`, and other `BackupError`s; the next backup then
+        continues this one."""
+        entries = await list_entries(self._destination)
+        for entry in entries:
+            if entry.is_finished and entry.name == self._manifest.name:
+                raise NameTaken(self._destination.url, entry.name, entry.manifest)
+        self._manifest = replace(self._manifest, seen=[entry.id for entry in entries])
+        await self._destination.put(catalog.running_path(self._manifest.id), b"")
+        try:
+            await self._choose_base(entries)
+            manifest = await self._with_progress()
+        except BaseException:
+            with suppress(BackupError, TimeoutError):
+                async with asyncio.timeout(_LAST_WRITE_S):
+                    await self._write_progress(has_failed=True)
+            raise
+        await self._publish(manifest)
+        return manifest
+
+    async def _choose_base(self, entries: list[Entry]) -> None:
+        """Take over each shard from the newest backup that has it, as far as its objects are
+        intact. The progress names them before they are checked."""
+        bases = [] if self._is_full else self._usable(entries)
+        shards = [
+            next((one.shards[shard] for one in bases if one.shards[shard].layers), ShardBackup())
+            for shard in range(len(self._readers))
+        ]
+        policies = next((one.policies for one in bases if one.policies), None)
+        self._manifest = replace(self._manifest, shards=shards, policies=policies)
+        await self._write_progress()
+        await self._destination.put(catalog.LATEST, self._manifest.id.encode())
+        for base in bases:
+            path = catalog.manifest_path if base.finished_at_ms else catalog.running_path
+            if await self._destination.info(path(base.id)) is None:
+                await self._choose_base([one for one in entries if one.id != base.id])
+                return
+        lost = noted_damage(entries) | await absent_objects(
+            self._destination, self._manifest.objects()
+        )
+        if any(one.path in lost for one in self._manifest.objects()):
+            self._on_notice("Objects of earlier backups are damaged; their rows are sent again.")
+            self._manifest = replace(
+                self._manifest, shards=[_intact(shard, lost) for shard in shards], policies=None
+            )
+
+    def _usable(self, entries: list[Entry]) -> list[Manifest]:
+        """The newest complete backup of this cluster, after the unfinished ones since."""
+        own, found = self._manifest, []
+        for entry in reversed(entries):
+            one = entry.manifest
+            if (
+                one is not None
+                and (one.cluster_id, len(one.shards)) == (own.cluster_id, len(own.shards))
+                and one.versions == own.versions
+                and not one.warnings
+            ):
+                found.append(one)
+                if entry.is_finished:
+                    break
+        return found
+
+    async def _with_progress(self) -> Manifest:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                reporting = tasks.create_task(self._report())
+                shards = iter(range(len(self._readers)))
+
+                async def copy() -> None:
+                    for shard in shards:
+                        await self._copy_shard(shard)
+
+                await asyncio.wait([tasks.create_task(copy()) for _ in range(SHARDS_AT_ONCE)])
+                manifest = replace(self._state(), policies=await self._copy_policies())
+                if absent := await absent_objects(self._destination, manifest.objects()):
+                    raise BackupFailed(f"{min(absent)} was removed during the backup; try again.")
+                reporting.cancel()
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None
+        elapsed_ms = round((time.monotonic() - self._began_s) * 1000)
+        return replace(
+            manifest,
+            finished_at_ms=manifest.started_at_ms + elapsed_ms,
+            sent_bytes=self._uploads.sent_bytes,
+        )
+
+    async def _copy_shard(self, shard: int) -> None:
+        reader, base = self._readers[shard], self._manifest.shards[shard]
+        try:
+            self._copies[shard] = ShardCopy(reader, base, self._uploads)
+            await self._copies[shard].run()
+        except BackupDamaged as error:
+            self._on_notice(f"{error} Shard {shard} is sent again.")
+            self._copies[shard] = ShardCopy(reader, ShardBackup(), self._uploads)
+            try:
+                await self._copies[shard].run()
+            except BackupDamaged as again:
+                raise BackupFailed(f"The destination loses data: {again}") from None
+
+    async def _copy_policies(self) -> StoredObject:
+        """After the contexts, so that none of them knows a newer policy."""
+        copies = [copy.policies for _, copy in sorted(self._copies.items())]
+        system = await ShardReader(self._input, SYSTEM_SHARD).state()
+        data = encode_policies(Policies(system.policies, copies))
+        known = self._manifest.policies
+        if known is not None and await self._destination.get(known.path) == data:
+            return known
+        return await self._uploads.put(data)
+
+    async def _report(self) -> None:
+        written_s, written_bytes = time.monotonic(), 0
+        while True:
+            await asyncio.sleep(_TICK_S)
+            copies, sent = self._copies.values(), self._uploads.sent_bytes
+            self._on_progress(
+                Progress(
+                    sum(copy.share for copy in copies) / len(self._readers),
+                    sum(copy.contexts for copy in copies),
+                    sum(copy.messages for copy in copies),
+                    sent,
+                )
+            )
+            is_worth = sent - written_bytes >= PROGRESS_SHARE * self._progress_bytes
+            if is_worth or time.monotonic() - written_s >= PROGRESS_S:
+                written_s, written_bytes = time.monotonic(), sent
+                await self._write_progress()
+
+    def _state(self) -> Manifest:
+        shards, warnings = list(self._manifest.shards), list(self._manifest.warnings)
+        for shard, copy in self._copies.items():
+            shards[shard] = copy.state()
+        if missing := sum(copy.missing for copy in self._copies.values()):
+            warnings.append(f"It lacks {missing:,} messages that are only in the archive.")
+        sent = self._uploads.sent_bytes
+        return replace(self._manifest, shards=shards, warnings=warnings, sent_bytes=sent)
+
+    async def _write_progress(self, *, has_failed: bool = False) -> None:
+        await self._check_not_cancelled()
+        data = encode_manifest(replace(self._state(), has_failed=has_failed))
+        self._progress_bytes = len(data)
+        await self._destination.put(catalog.progress_path(self._manifest.id), data)
+
+    async def _check_not_cancelled(self) -> None:
+        if await self._destination.info(catalog.running_path(self._manifest.id)) is None:
+            raise _Cancelled("`contextstore backup prune` has cancelled this backup; try again.")
+
+    async def _publish(self, manifest: Manifest) -> None:
+        destination, path = self._destination, catalog.manifest_path(manifest.id)
+        await self._check_not_cancelled()
+        await destination.put(path, encode_manifest(manifest))
+        try:
+            # `prune` cancels first and then looks for the manifest, so one of the two notices.
+            await self._check_not_cancelled()
+        except _Cancelled:
+            await destination.delete(path)
+            raise
+        with suppress(BackupError):  # They go with the backup at the latest.
+            await destination.put(catalog.LATEST, manifest.id.encode())
+            await destination.delete(catalog.progress_path(manifest.id))
+            await destination.delete(catalog.running_path(manifest.id))
+
+
+class _Cancelled(BackupFailed):
+    """The file that says that the backup runs is gone."""
+
+
+class ShardCopy:
+    """One shard during a backup. `base` is the shard in an earlier backup, finished or not."""
+
+    def __init__(self, reader: ShardReader, base: ShardBackup, uploads: Uploads) -> None:
+        self.contexts = self.messages = 0
+        """Of the contexts that are done."""
+        self.share = 0.0
+        """How much is done, in [0, 1]."""
+        self.missing = 0
+        """The number of trimmed messages that the input could not provide."""
+        self.policies: list[PolicyRow] = []
+        """Its copies of the named policies, after `run`."""
+        self._reader = reader
+        self._uploads = uploads
+        self._base = base
+        self._writer = LayerWriter(uploads)
+        self._gone: list[int] = []
+        """Ordinals whose rows in the base are no longer valid."""
+        self._replaced: list[int] = []
+        """Those of them that have other rows in the new layer."""
+        self._corrupt: dict[int, list[CorruptFile]] = {}
+        """By ordinal, the files that the new layer lacks."""
+        self._restarts = 0
+        self._result: ShardBackup | None = None
+
+    def state(self) -> ShardBackup:
+        """The result after `run`. Before, what another backup can build on if this one stops."""
+        if self._result is not None:
+            return self._result
+        layers = [*self._base.layers, list(self._writer.layer)]
+        void = [*self._base.void, *self._replaced, *self._writer.cut, *self._corrupt]
+        return ShardBackup([layer for layer in layers if layer], void=void)
+
+    async def run(self) -> None:
+        """Copy the shard. Raises `BackupDamaged` if the base is, and other `BackupError`s."""
+        # An erasure changes rows that were read already. The next round reads only what changed.
+        for _ in range(ROUNDS_MAX):
+            if await self._round():
+                return
+
+    async def _round(self) -> bool:
+        """Add one layer. Returns False if a message was erased during that time."""
+        uploads = self._uploads
+        if self._result is not None:
+            self._base, self._result = self._result, None
+            self._writer, self._gone, self._replaced = LayerWriter(uploads), [], []
+            self.contexts = self.messages = 0
+            self._corrupt = {}
+        self._base = ShardBackup(
+            await without_contexts(uploads, self._base.layers, self._base.void)
+        )
+        start = await self._reader.state()
+        # Later contexts are left out. So no id is there twice.
+        below, after = start.next_ordinal, 0
+        known = _KnownCursors(merged_cursors(uploads.destination, self._base.layers), self._gone)
+        while listing := await self._reader.listing(after, below):
+            await self._copy(listing, [await known.take(ordinal) for ordinal, _ in listing], below)
+            after = listing[-1][0]
+        await known.take(None)
+        await self._writer.flush()
+        layers = await without_contexts(uploads, self._base.layers, self._gone)
+        layers = await with_few_layers(uploads, [*layers, self._writer.layer])
+        end = await self._reader.state()
+        self._result = ShardBackup(
+            layers,
+            self.contexts,
+            self.messages,
+            start.applied_index,
+            end.clock_ms,
+            end.archive_id,
+            void=list(self._corrupt),
+            corrupt_files=[file for files in self._corrupt.values() for file in files],
+        )
+        self.policies, self.share = end.policies, 1.0
+        return end.erased_messages == start.erased_messages
+
+    async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
+        """Copy those of the listed contexts that differ from their cursors."""
+        digests = dict(listing)
+        pending = deque(
+            Want(ordinal, cursor) for ordinal, cursor in zip(digests, cursors, strict=True)
+        )
+        changed = deque(
+            want
+            for want in pending
+            if want.known is None or want.known.digest != digests[want.ordinal]
+        )
+        while changed:
+            wants = [changed[position] for position in range(min(len(changed), WANTS_MAX))]
+            responses = await self._reader.rows(wants)
+            restarts = self._restarts
+            for response in responses:
+                want = changed.popleft()
+                while (unchanged := pending.popleft()) is not want:
+                    self._count(unchanged.known)
+                self._count(await self._copy_context(want, response))
+                self.share = want.ordinal / below
+                if self._restarts != restarts:
+                    break  # The other responses are older than the rows of this one.
+        for unchanged in pending:
+            self._count(unchanged.known)
+        self.share = listing[-1][0] / below
+
+    async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
+        """Write all batches of a context, from its first response. Returns None if it is gone."""
+        ordinal, known = want.ordinal, want.known
+        for _ in range(RESTARTS_MAX):
+            cursor = None if response.batch is None else response.batch.cursor
+            if cursor is not None and known is not None and cursor.digest == known.digest:
+                return cursor
+            if known is not None and not response.is_continuation:
+                self._gone.append(ordinal)
+                self._replaced += [] if cursor is None else [ordinal]
+                known = None
+            if cursor is None or await self._write(response, known):
+                return cursor
+            self._restarts += 1
+            await self._discard(ordinal)
+            (response,) = await self._reader.rows([Want(ordinal)])
+        raise BackupFailed("A context keeps losing files; try again.")
+
+    async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
+        """Write this batch, the following ones, and the files that came after `known`. Returns
+        False if their rows are gone."""
+        header = None if response.batch is None else response.batch.header
+        if header is None:
+            return False
+        after = 0 if known is None else known.sealed_seq
+        files = [one for one in header.files if one[1].seqs[0] > after]
+        while (batch := response.batch) is not None:
+            if batch.missing and not await self._add_archived(batch):
+                return False
+            await self._writer.add(batch, is_last=response.remainder is None and not files)
+            if response.remainder is None:
+                return await self._add_files(header.context, files)
+            (response,) = await self._reader.rows(
+                [Want(batch.ordinal, remainder=response.remainder)]
+            )
+        return False
+
+    async def _add_files(self, context: ContextRow, files: list[tuple[bytes, HeldFile]]) -> bool:
+        """Write the contents of files, and note the corrupt ones. Returns False if the context no
+        longer has one of them."""
+        ordinal = context.ordinal
+        for digest, file in files:
+            hashed = sha256()
+            for start in range(0, file.size_bytes, FILE_PAGE_BYTES):
+                data = await self._reader.file(ordinal, digest, start)
+                if data is None:
+                    return False
+                hashed.update(data)
+                is_end = start + FILE_PAGE_BYTES >= file.size_bytes
+                if not data or (is_end and hashed.digest() != digest):
+                    corrupt = CorruptFile(context.id, digest.hex())
+                    self._corrupt.setdefault(ordinal, []).append(corrupt)
+                    break
+                batch = BackupBatch(ordinal, chunks=split_chunks(digest, start, data))
+                await self._writer.add(batch, is_last=is_end and digest == files[-1][0])
+        return True
+
+    async def _add_archived(self, batch: BackupBatch) -> bool:
+        """Write the messages of a batch, with those from the archive in between. Its other rows
+        remain in it. Returns False if the context is gone."""
+        hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
+        for first, last in gaps:
+            while hot and hot[0][0] < first:
+                batch.messages.append(hot.popleft())
+            while first <= last:
+                found = await self._reader.archived(batch.ordinal, first, last)
+                if found is None:
+                    return False
+                if not found:
+                    batch.missing.append((first, last))
+                    self.missing += last - first + 1
+                    break
+                rows = [*batch.messages, *found]
+                await self._writer.add(
+                    BackupBatch(batch.ordinal, batch.header, rows, cursor=batch.cursor)
+                )
+                batch.header, batch.cursor, batch.messages = None, None, []
+                first = found[-1][0] + 1
+        batch.messages += hot
+        return True
+
+    async def _discard(self, ordinal: int) -> None:
+        """Remove the batches of the newest context from the new layer."""
+        await self._writer.flush(is_whole=False)
+        layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
+        self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
+        self._corrupt.pop(ordinal, None)
+
+    def _count(self, cursor: BackupCursor | None) -> None:
+        if cursor is not None:
+            self.contexts += 1
+            self.messages += cursor.messages
+
+
+class _KnownCursors:
+    """The cursors of a base, by ascending ordinal. It adds those that are passed over to `gone`."""
+
+    def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
+        self._cursors = cursors
+        self._gone = gone
+        self._next: BackupCursor | None = None
+
+    async def take(self, ordinal: int | None) -> BackupCursor | None:
+        """The cursor of a context, if there is one. None passes over all that are left."""
+        while (cursor := self._next or await anext(self._cursors, None)) is not None:
+            if ordinal is not None and cursor.ordinal > ordinal:
+                self._next = cursor
+                return None
+            self._next = None
+            if cursor.ordinal == ordinal:
+                return cursor
+            self._gone.append(cursor.ordinal)
+        return None
+
+
+def _intact(shard: ShardBackup, lost: set[str]) -> ShardBackup:
+    """The layers below the first one with a lost object. They are the shard at an earlier time."""
+    layers = []
+    for layer in shard.layers:
+        if any(one.path in lost for one in layer):
+            break
+        layers.append(layer)
+    return ShardBackup(layers, void=shard.void)

@@ -1,0 +1,274 @@
+"""Where backups are stored: a folder, S3, GCS or Azure, by obstore.
+
+Only plain puts, gets, listings and deletes are used. A store must show a file to a get as soon as
+its put has returned. Its listings may be incomplete, and its gets may return wrong bytes.
+"""
+
+import asyncio
+import os
+import re
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import urlsplit
+
+from obstore import exceptions
+from obstore.store import LocalStore, from_url
+
+from context_node.jobs.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
+
+if TYPE_CHECKING:
+    from obstore import ObjectMeta
+    from obstore.store import ClientConfig, ObjectStore, RetryConfig
+
+RETRY_S: Final = 60.0
+"""How long a request is repeated while the store is unreachable or fails."""
+
+FIRST_RETRY_S: Final = 3.0
+"""The same until it has responded once. A wrong endpoint or certificate is so reported soon."""
+
+_SCHEMES: Final = ("s3", "gs", "az")
+_MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
+"""As a folder, these would put a backup on the local disk unnoticed. An unset variable is empty."""
+_ENDPOINTS: Final = (
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT",
+    "AZURE_STORAGE_ENDPOINT",
+    "GOOGLE_BASE_URL",
+)
+_SECRET_NAME: Final = re.compile(r"(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN).*")
+_URL_SECRET: Final = re.compile(r"(?<=://)[^/\s]*@|\?[^\s)\"]*=[^\s)\"]*")
+
+
+class NoFolder(BackupRefused):
+    """The folder of a destination does not exist."""
+
+
+class FileInfo(NamedTuple):
+    """A file of a destination."""
+
+    path: str
+    bytes: int
+    modified_at_ms: int
+    """By the clock of the store."""
+
+
+class Destination:
+    """The files below one URL. Methods raise `BackupFailed`, and `BackupRefused` if the store
+    rejects the credentials."""
+
+    def __init__(
+        self,
+        store: "ObjectStore",
+        url: str,
+        secrets: tuple[str, ...] = (),
+        first: "ObjectStore | None" = None,
+    ) -> None:
+        """`secrets` are removed from all messages. `first` is used until a request succeeds."""
+        self.url = url
+        self._store = store if first is None else first
+        self._later_store = store
+        self._secrets = secrets
+
+    def adopt(self, other: "Destination") -> None:
+        """Send further requests as `other` does, which has the same URL and newer credentials."""
+        self._store, self._later_store = other._store, other._later_store
+        self._secrets = tuple({*self._secrets, *other._secrets})
+
+    async def put(self, path: str, data: bytes) -> None:
+        """Write a file, durably, and whole or not at all."""
+        with self._errors(f"write {path} to"):
+            # A multipart upload that is killed would leave parts which no listing shows.
+            await self._store.put_async(path, data, use_multipart=False)
+
+    async def get(self, path: str, stop: int | None = None, start: int = 0) -> bytes | None:
+        """The content of a file, or its bytes [start, stop); None if there is none."""
+        with self._errors(f"read {path} from"), suppress(FileNotFoundError):
+            if stop is not None:
+                return bytes(await self._store.get_range_async(path, start=start, end=stop))
+            return bytes(await (await self._store.get_async(path)).bytes_async())
+        return None
+
+    async def info(self, path: str) -> FileInfo | None:
+        """Size and time of a file; None if there is none."""
+        with self._errors(f"read {path} from"), suppress(FileNotFoundError):
+            return _info(await self._store.head_async(path))
+        return None
+
+    async def files(self, folder: str) -> AsyncIterator[FileInfo]:
+        """The files below a folder, in any order. Some may be omitted."""
+        with self._errors("list"):
+            async for page in self._store.list(folder, chunk_size=1000):
+                for meta in page:
+                    yield _info(meta)
+
+    async def delete(self, path: str) -> None:
+        """Remove a file, if it exists."""
+        with self._errors(f"delete {path} from"), suppress(FileNotFoundError):
+            await self._store.delete_async(path)
+
+    async def delete_partial_files(self, folder: str) -> None:
+        """Remove what killed puts left directly in a folder. No put may be running there."""
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except (exceptions.BaseError, OSError) as error:
+            raise self._translated(error, f"Cannot {action} {self.url}") from None
+        self._store = self._later_store
+
+    def _translated(self, error: Exception, what: str) -> BackupError:
+        reason = _reason(error, self._secrets)
+        if isinstance(
+            error,
+            exceptions.PermissionDeniedError | exceptions.UnauthenticatedError | PermissionError,
+        ) or re.search(r"status code: 40[13]|Permission denied", reason):
+            return AccessDenied(f"{what}: access is denied; check the credentials. {reason}")
+        if re.search(r"NoSuchBucket|ContainerNotFound", reason):
+            return BackupRefused(f"{what}: the bucket does not exist; create it first.")
+        if "invalid peer certificate" in str(error).lower() or "InvalidCertificate" in str(error):
+            return BackupRefused(
+                f"{what}: its certificate is not trusted; set AWS_CA_BUNDLE or SSL_CERT_FILE to"
+                " the file of its CA."
+            )
+        if re.search(r"169\.254\.169\.254|metadata\.google\.internal", reason):
+            return BackupFailed(
+                f"{what}: the environment has no credentials, and the cloud's metadata service gave"
+                f" none. {reason}"
+            )
+        return BackupFailed(f"{what}: {reason}")
+
+
+class Folder(Destination):
+    """A folder of this machine. obstore syncs nothing there, and hides its partial files."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(LocalStore(root), str(root))
+        self._root = root
+
+    async def put(self, path: str, data: bytes) -> None:
+        await super().put(path, data)
+        with self._errors(f"write {path} to"), suppress(FileNotFoundError):  # pruned since
+            await asyncio.to_thread(self._sync, Path(path))
+
+    async def delete_partial_files(self, folder: str) -> None:
+        with self._errors(f"clean {folder} in"):
+            for partial in (self._root / folder).glob("*#*"):
+                partial.unlink(missing_ok=True)
+        with suppress(OSError):
+            (self._root / folder).rmdir()  # only if it is empty
+
+    def _sync(self, path: Path) -> None:
+        for each in (path, *path.parents):
+            descriptor = os.open(self._root / each, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+
+def open_destination(
+    url: str,
+    environment: Mapping[str, str],
+    *,
+    create: bool = False,
+    credentials: Mapping[str, str] | None = None,
+) -> Destination:
+    """Open a folder, or an `s3://`, `gs://` or `az://` URL. `create` makes a missing folder.
+
+    obstore reads credentials and endpoints from the environment of the process, which
+    `environment` must be. `credentials` replace its variables of the same names. Raises
+    `BackupRefused`.
+    """
+    scheme, is_url, rest = url.partition("://")
+    is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)
+    if is_folder:
+        return _folder(Path(rest if is_url else url).absolute(), create)
+    if scheme not in _SCHEMES or re.search(r"[@?#]", rest) or not urlsplit(url).netloc:
+        raise BackupRefused(
+            "A destination is a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or"
+            " az://CONTAINER/PREFIX. Credentials and the endpoint come from the environment."
+        )
+    credentials = credentials or {}
+    environment = {**environment, **credentials}
+    secrets = tuple(
+        value
+        for name, value in environment.items()
+        if _SECRET_NAME.fullmatch(name) and len(value) >= 8
+    )
+    try:
+        options = _client_options(environment)
+        config: Any = {name: value for name, value in credentials.items() if _is_known(url, name)}
+        store, first = (
+            from_url(
+                url.rstrip("/"),
+                config=config,
+                client_options=options,
+                retry_config=_retries(seconds),
+            )
+            for seconds in (RETRY_S, FIRST_RETRY_S)
+        )
+    except (exceptions.BaseError, OSError, ValueError) as error:
+        raise BackupRefused(f"Cannot use {url}: {_reason(error, secrets)}") from None
+    return Destination(store, url, secrets, first)
+
+
+def _is_known(url: str, variable: str) -> bool:
+    """Whether the store has this setting. obstore ignores other variables of the environment, but
+    refuses them as arguments."""
+    config: Any = {variable: ""}
+    try:
+        from_url(url, config=config)
+    except exceptions.BaseError as error:
+        return not isinstance(error, exceptions.UnknownConfigurationKeyError)
+    return True
+
+
+def _info(meta: "ObjectMeta") -> FileInfo:
+    return FileInfo(meta["path"], meta["size"], int(meta["last_modified"].timestamp() * 1000))
+
+
+def _folder(root: Path, create: bool) -> Folder:
+    try:
+        if create:
+            root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise BackupRefused(f"Cannot create the folder {root}: {error.strerror}.") from None
+    if not root.is_dir():
+        raise NoFolder(f"There is no folder {root}.")
+    return Folder(root)
+
+
+def _client_options(environment: Mapping[str, str]) -> "ClientConfig":
+    options: ClientConfig = {"timeout": timedelta(minutes=5), "read_timeout": timedelta(seconds=30)}
+    if any(environment.get(name, "").startswith("http://") for name in _ENDPOINTS):
+        options["allow_http"] = True
+    if bundle := environment.get("AWS_CA_BUNDLE") or environment.get("SSL_CERT_FILE"):
+        options["root_certificate"] = Path(bundle).read_bytes()
+    return options
+
+
+def _retries(retry_s: float) -> "RetryConfig":
+    return {
+        "max_retries": 100,
+        "retry_timeout": timedelta(seconds=retry_s),
+        "backoff": {
+            "init_backoff": timedelta(seconds=0.1),
+            "max_backoff": timedelta(seconds=3),
+            "base": 2,
+        },
+    }
+
+
+def _reason(error: Exception, secrets: tuple[str, ...]) -> str:
+    """The text of an error without obstore's debug output, and without credentials."""
+    text = str(error).partition("\n\nDebug source:")[0]
+    # An S3 error repeats the signed request after its message.
+    text = re.sub(r"(?s)<\?xml.*<Code>(.*?)</Code>.*?<Message>(.*?)</Message>.*", r"\1: \2", text)
+    for secret in secrets:
+        text = text.replace(secret, "***")
+    return " ".join(_URL_SECRET.sub("", text).split())

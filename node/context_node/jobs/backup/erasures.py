@@ -1,0 +1,258 @@
+"""Keeps the audit events of clusters in a destination, and finds the erasures that a restore must
+repeat.
+
+    erasures/CLUSTER/RANDOM    records of erasures with their SHA-256; never changed or pruned
+    erasures/CLUSTER/index     the names of these files, and how far they go in each shard
+    audit/CLUSTER/calls/       the same for the events of calls
+    audit/CLUSTER/restored/    and for the events that the cluster got from its own restore
+
+Only `erasures` decides what is erased. It has no event that a restore has brought.
+
+A save replaces the last file by a longer one until that is full. Saves need no lock: each index is
+complete in itself, so the loser of a race only makes the next save send some events again.
+"""
+
+import secrets
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from functools import partial
+from hashlib import sha256
+from typing import Final, TypeVar
+
+import msgspec
+
+from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupDamaged
+from context_node.jobs.backup.pages import BackupInput, Origin, ShardReader
+from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, subject_hash
+from context_node.state.shard.context import ContextMeta
+from context_node.state.shard.erasures import erased_seqs
+from context_node.storage.databases.audit import RESTORED, NumberedEvent
+
+FOLDER: Final = "erasures"
+FILE_EVENTS: Final = 10_000
+"""Number of events with which a file is full."""
+
+PART_EVENTS: Final = 250
+"""Maximum number of events in one request, and so in one log entry, of a restore."""
+
+_READS_MAX: Final = 5
+_UNKNOWN_CLUSTER: Final = "unknown"
+
+T = TypeVar("T")
+
+
+class _Index(msgspec.Struct):
+    full: list[str] = []
+    last: str = ""
+    """The file that is not full."""
+    positions: dict[int, NumberedEvent] = {}
+    """By shard: the newest event in the files."""
+
+
+class KnownErasures:
+    """Records from any number of sources and clusters."""
+
+    def __init__(self) -> None:
+        self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
+        self.used_clusters: set[str] = set()
+        """The clusters with a record that `of` has matched."""
+
+    def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
+        for one in events:
+            at_ms = max(one.at_ms, one.reached_ms + 1)
+            record = cluster_id, one.incarnation, one.created_at_ms, at_ms, one.seq
+            self._by_subject.setdefault(one.subject, set()).add(record)
+
+    def of(
+        self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
+    ) -> list[int]:
+        """The seqs to erase in a copy of a context, ascending; [0] if it is to be purged.
+
+        Within the cluster of the copy, the incarnation distinguishes contexts with one id.
+        Across a restore, the time of creation does. An erasure from before the copy does not count
+        then: the restore in between has repeated it, or was told not to.
+        """
+        if not self._by_subject:
+            return []
+        # The incarnation of a context from a backup is the time of its restore.
+        since_ms = max(copied_at_ms, meta.updated_at_ms, meta.incarnation)
+        records = self._by_subject.get(subject_hash(context_id), ())
+        found = [
+            (cluster, seq)
+            for cluster, incarnation, created_at_ms, at_ms, seq in records
+            if created_at_ms == meta.created_at_ms
+            and seq <= meta.last_seq
+            and ((cluster, incarnation) == (cluster_id, meta.incarnation) or at_ms > since_ms)
+        ]
+        self.used_clusters.update(cluster for cluster, _ in found)
+        seqs = {seq for _, seq in found}
+        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.history.erasures)))
+
+
+async def group_events(
+    backup_input: BackupInput,
+    shard: int,
+    known: NumberedEvent | None = None,
+    *,
+    is_restored: bool = False,
+) -> AsyncIterator[NumberedEvent]:
+    """The events of an `EventsQuery` after `known`. All, if the group does not have that one: it
+    may have come from a volume snapshot."""
+    read = partial(ShardReader(backup_input, shard).events, is_restored=is_restored)
+    events = await read(known.number if known else RESTORED.start)
+    if known is not None and events[:1] != [known]:
+        known, events = None, await read(RESTORED.start)
+    while events:
+        for one in events:
+            if one != known:
+                yield one
+        events = await read(events[-1].number + 1) if events != [known] else []
+
+
+async def save_erasures(
+    destination: Destination,
+    backup_input: BackupInput,
+    origin: Origin,
+    on_notice: Callable[[str], None],
+) -> int:
+    """Add the cluster's new audit events to the destination, the records of erasures first. Returns
+    the number of those. `on_notice` gets sentences for the user. Raises `BackupError`."""
+    erasures, calls, restored = _folders(origin.cluster_id)
+    save, shards = partial(_save, destination, backup_input, on_notice), range(origin.shards)
+    count = await save(erasures, shards)
+    await save(calls, [SYSTEM_SHARD])
+    await save(restored, [*shards, SYSTEM_SHARD], is_restored=True)
+    return count
+
+
+async def _save(
+    destination: Destination,
+    backup_input: BackupInput,
+    on_notice: Callable[[str], None],
+    folder: str,
+    groups: Iterable[int],
+    *,
+    is_restored: bool = False,
+) -> int:
+    index = await _read(destination, f"{folder}/index", _Index) or _Index()
+    events = await _read(destination, index.last, list[AuditEvent]) if index.last else []
+    if events is None:
+        index, events = _Index(index.full), []
+    count = saved = 0
+
+    async def write() -> None:
+        replaced, path = index.last, f"{folder}/{secrets.token_hex(12)}"
+        await destination.put(path, _encode(events))
+        index.last = path
+        if len(events) >= FILE_EVENTS:
+            index.full, index.last = [*index.full, path], ""
+            events.clear()
+        await destination.put(f"{folder}/index", _encode(index))
+        if replaced:
+            await destination.delete(replaced)
+
+    for shard in groups:
+        start = index.positions.get(shard)
+        async for one in group_events(backup_input, shard, start, is_restored=is_restored):
+            known = index.positions.get(shard)
+            lost = one.number - (known.number if known else 0) - 1
+            if lost > 0 and shard != SYSTEM_SHARD and not is_restored:
+                on_notice(f"Shard {shard} has dropped {lost:,} records of erasures, unsaved.")
+            index.positions[shard] = one
+            events.append(one.event)
+            count += 1
+            if len(events) >= FILE_EVENTS:
+                await write()
+                saved = count
+    if count > saved:
+        await write()
+    return count
+
+
+async def load_erasures(
+    destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
+) -> None:
+    """Add the records of all clusters in a destination to `known`. `cluster_ids` are also asked for
+    by name, in case a listing omits them. Raises `BackupError`."""
+    listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
+    async for file in destination.files(FOLDER):
+        listed.setdefault(file.path.split("/")[1], set()).add(file.path)
+    for cluster_id, paths in listed.items():
+        async for events in _saved_events(destination, f"{FOLDER}/{cluster_id}", paths):
+            known.add(cluster_id, events)
+
+
+async def load_trail(
+    destination: Destination,
+    cluster_ids: Iterable[str],
+    target: BackupInput,
+    shards: int,
+    on_notice: Callable[[str], None],
+) -> dict[int, list[AuditEvent]]:
+    """The saved audit trail of clusters, divided among the groups of a `target` with this number
+    of shards: for each its newest `EVENTS_MAX`, the oldest first. The target's own events are left
+    out. A damaged file only makes a notice. Raises `BackupError`."""
+    found: dict[AuditEvent, None] = {}  # Files may overlap.
+    for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
+        paths = {file.path async for file in destination.files(folder)}
+        try:
+            async for events in _saved_events(destination, folder, paths):
+                found |= dict.fromkeys(events)
+        except BackupDamaged:
+            on_notice(f"Warning: a file in {folder} is damaged, so the audit trail is incomplete.")
+    for shard in (*range(shards), SYSTEM_SHARD):
+        async for own in group_events(target, shard):
+            found.pop(own.event, None)
+    ordered = sorted(found, key=lambda one: one.at_ms)
+    # Only an erasure names an incarnation.
+    erasures = [one for one in ordered if one.incarnation]
+    groups = {shard: erasures[shard::shards] for shard in range(shards)}
+    groups[SYSTEM_SHARD] = [one for one in ordered if not one.incarnation]
+    return {shard: events[-EVENTS_MAX:] for shard, events in groups.items()}
+
+
+def trail_parts(events: list[AuditEvent]) -> Iterator[tuple[int, int, list[AuditEvent]]]:
+    """The fields of the `RestoreEvents` of one group. There is at least one, which removes the
+    events of an earlier restore."""
+    for skipped in range(0, len(events) or 1, PART_EVENTS):
+        yield len(events), skipped, events[skipped : skipped + PART_EVENTS]
+
+
+def _folders(cluster_id: str) -> tuple[str, str, str]:
+    name = cluster_id or _UNKNOWN_CLUSTER
+    return f"{FOLDER}/{name}", f"audit/{name}/calls", f"audit/{name}/restored"
+
+
+async def _saved_events(
+    destination: Destination, folder: str, listed: set[str]
+) -> AsyncIterator[list[AuditEvent]]:
+    """The events of each file that is `listed`, or that the folder's index names. Raises
+    `BackupDamaged` after the intact ones."""
+    index_path, read = f"{folder}/index", set[str]()
+    for _ in range(_READS_MAX):  # A save may replace the last file in between.
+        index = await _read(destination, index_path, _Index)
+        named = {*index.full, index.last} - {""} if index else listed - {index_path}
+        for path in sorted((listed | named) - read - {index_path}):
+            if (events := await _read(destination, path, list[AuditEvent])) is not None:
+                yield events
+                read.add(path)
+        if named <= read:
+            return
+    raise BackupDamaged(
+        f"{min(named - read)} is missing or damaged, so erased data could return. To restore"
+        f" without its records, delete it and {index_path}."
+    )
+
+
+def _encode(value: object) -> bytes:
+    data = msgspec.msgpack.encode(value)
+    return sha256(data).digest() + data
+
+
+async def _read(destination: Destination, path: str, kind: type[T]) -> T | None:
+    """The value in a file; None if that is missing or damaged."""
+    data = await destination.get(path) or b""
+    if sha256(data[32:]).digest() != data[:32]:
+        return None
+    return msgspec.msgpack.decode(data[32:], type=kind)

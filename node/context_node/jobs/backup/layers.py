@@ -1,0 +1,328 @@
+"""Writes, reads and rewrites the layers of a backup, and the objects of which they consist.
+
+Every read checks a hash from the manifest. An object with rows is two Zstandard frames of
+MessagePack: the cursors of its contexts, then its batches. The next backup reads only the first.
+The object with the policies is one such frame.
+
+To read a shard, its layers are merged by ordinal, with one object of each in memory. Invariant of a
+manifest: all batches in its objects are valid. None belongs to a context that is gone.
+
+Layers are rewritten to remove contexts from them, and to keep their number small. The old objects
+stay for the backups that name them.
+"""
+
+import asyncio
+import secrets
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from functools import partial
+from hashlib import sha256
+from typing import Final, Generic, TypeVar
+
+import msgspec
+import zstandard
+
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupDamaged
+from context_node.jobs.backup.format import (
+    BackupBatch,
+    BackupCursor,
+    Header,
+    Layer,
+    Manifest,
+    Policies,
+    RowsObject,
+    ShardBackup,
+    StoredObject,
+)
+from context_node.state.shard.context import read_meta
+
+OBJECT_BYTES: Final = 2 << 20
+"""An object ends with the context that brings it to this size, before compression. At twice the
+size it ends within a context."""
+
+OBJECTS: Final = "objects"
+"""The folder that has a folder of objects for each backup that wrote some."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_cursors = msgspec.msgpack.Decoder(list[BackupCursor])
+_encoded_batches = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_batch = msgspec.msgpack.Decoder(BackupBatch)
+
+Item = TypeVar("Item", BackupCursor, BackupBatch)
+
+LAYERS_MAX: Final = 12
+"""A reader has an object of each layer in memory."""
+
+
+class Uploads:
+    """Writes the objects of one backup, each under a name that was never used."""
+
+    def __init__(
+        self, destination: Destination, backup_id: str, object_bytes: int = OBJECT_BYTES
+    ) -> None:
+        self.destination = destination
+        self.object_bytes = object_bytes
+        self.sent_bytes = 0
+        self._folder = f"{OBJECTS}/{backup_id}"
+
+    async def put(self, data: bytes) -> StoredObject:
+        """Write an object."""
+        path = f"{self._folder}/{secrets.token_hex(8)}"
+        await self.destination.put(path, data)
+        self.sent_bytes += len(data)
+        return StoredObject(path, len(data), sha256(data).hexdigest())
+
+
+class LayerWriter:
+    """Collects batches, by ascending ordinal, into the objects of a layer."""
+
+    def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
+        self.layer: Layer = list(written)
+        """The objects that are written."""
+        self.cut: list[int] = []
+        """The ordinal of the context that they may have only partly, if there is one."""
+        self._uploads = uploads
+        self._cursors: list[BackupCursor] = []
+        self._batches: list[msgspec.Raw] = []
+        self._bytes = self._first = self._last = 0
+
+    async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
+        """Add a batch, and take its cursor away. `is_last`: it is known to end its context."""
+        size = self._uploads.object_bytes
+        if batch.header is not None and self._bytes >= size:
+            await self.flush()
+        if batch.cursor is not None:
+            self._cursors.append(batch.cursor)
+            batch.cursor = None
+        if not self._batches:
+            self._first = batch.ordinal
+        self._last = batch.ordinal
+        encoded = _encode(batch)
+        self._batches.append(msgspec.Raw(encoded))
+        self._bytes += len(encoded)
+        if self._bytes >= (size if is_last else 2 * size):
+            await self.flush(is_whole=is_last)
+
+    async def flush(self, *, is_whole: bool = True) -> None:
+        """Write the collected batches. `is_whole`: the last one ends its context."""
+        if not self._batches:
+            return
+        cursors = zstandard.compress(_encode(self._cursors))
+        batches = await asyncio.to_thread(zstandard.compress, _encode(self._batches))
+        one = await self._uploads.put(cursors + batches)
+        digest = sha256(cursors).hexdigest()
+        self.layer.append(
+            RowsObject(
+                one.path, one.bytes, one.sha256, len(cursors), digest, self._first, self._last
+            )
+        )
+        self._cursors, self._batches, self._bytes = [], [], 0
+        self.cut = [] if is_whole else [self._last]
+
+
+async def read_object(destination: Destination, one: StoredObject) -> bytes:
+    """The content of an object. Raises `BackupDamaged`."""
+    return await _checked(destination, one.path, None, one.sha256)
+
+
+async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
+    """The cursors of the contexts whose header is in an object. Raises `BackupDamaged`."""
+    data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
+    return _cursors.decode(zstandard.decompress(data))
+
+
+async def read_rows(destination: Destination, one: RowsObject) -> Iterator[BackupBatch]:
+    """The batches in an object, decoded one by one. Raises `BackupDamaged`."""
+    data = memoryview(await read_object(destination, one))
+    cursors = _cursors.decode(zstandard.decompress(data[: one.cursors_bytes]))
+    batches = _encoded_batches.decode(zstandard.decompress(data[one.cursors_bytes :]))
+    return _with_cursors(batches, iter(cursors))
+
+
+def encode_policies(policies: Policies) -> bytes:
+    """The content of the object with the policies."""
+    return zstandard.compress(_encode(policies))
+
+
+async def read_policies(destination: Destination, manifest: Manifest) -> Policies:
+    """The named policies of a complete backup. Raises `BackupError`."""
+    assert manifest.policies is not None
+    data = await read_object(destination, manifest.policies)
+    return msgspec.msgpack.decode(zstandard.decompress(data), type=Policies)
+
+
+async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIterator[BackupBatch]:
+    """All rows of a shard's contexts, by ascending ordinal. Raises `BackupError`.
+
+    Only the first batch of a context has a header, with its preamble if it has one. The open
+    messages and their ids are among the rows, not in the header. Forgotten keys are left out.
+    """
+    opened: BackupBatch | None = None
+    keys_from = keys_since_ms = 0
+    async for batch in merged_batches(destination, shard.layers):
+        if (header := batch.header) is not None:
+            if opened is not None:
+                yield opened
+            opened = _take_unsealed(batch.ordinal, header)
+            if batch.cursor is not None and batch.cursor.key_number:
+                meta = read_meta(header.context.record)
+                keys_from, keys_since_ms = meta.keys.first, meta.keys.since_ms
+        batch.keys = [key for key in batch.keys if key[1] >= keys_from and key[2] >= keys_since_ms]
+        yield batch
+    if opened is not None:
+        yield opened
+
+
+async def merged_batches(
+    destination: Destination, layers: Sequence[Layer]
+) -> AsyncIterator[BackupBatch]:
+    """The batches of these layers as one layer: each context's newest header, then all rows."""
+    readers = [await _LayerReader.open(one, partial(read_rows, destination)) for one in layers]
+    while leading := _leading(readers):
+        firsts = [first for _, first in leading]
+        header, cursor = firsts[-1].header, firsts[-1].cursor
+        for older in reversed(firsts):
+            if header is not None and header.preamble is None and older.header is not None:
+                header.preamble = older.header.preamble
+        # An older layer may have the file of an open message too, or one that it has lost since.
+        due = dict.fromkeys((digest for digest, _ in header.files), 0) if header else {}
+        for reader, first in leading:
+            while (batch := reader.item) is not None and batch.ordinal == first.ordinal:
+                batch.header, batch.cursor, header, cursor = header, cursor, None, None
+                batch.chunks = [chunk for chunk in batch.chunks if _is_due(chunk, due)]
+                yield batch
+                await reader.advance()
+
+
+async def merged_cursors(
+    destination: Destination, layers: Sequence[Layer]
+) -> AsyncIterator[BackupCursor]:
+    """The newest cursor of each context in these layers, by ascending ordinal."""
+    readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
+    while leading := _leading(readers):
+        yield leading[-1][1]
+        for reader, _ in leading:
+            await reader.advance()
+
+
+class _LayerReader(Generic[Item]):
+    """A position in a layer. `item` is None at its end."""
+
+    def __init__(
+        self, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
+    ) -> None:
+        self.item: Item | None = None
+        self._objects = iter(layer)
+        self._read: Callable[[RowsObject], Awaitable[Iterable[Item]]] = read
+        self._items: Iterator[Item] = iter(())
+
+    @classmethod
+    async def open(
+        cls, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
+    ) -> "_LayerReader[Item]":
+        reader = cls(layer, read)
+        await reader.advance()
+        return reader
+
+    async def advance(self) -> None:
+        self.item = next(self._items, None)
+        while self.item is None and (one := next(self._objects, None)) is not None:
+            self._items = iter(await self._read(one))
+            self.item = next(self._items, None)
+
+
+async def without_contexts(
+    uploads: Uploads, layers: Sequence[Layer], ordinals: Sequence[int]
+) -> list[Layer]:
+    """The layers without any row of these contexts. Raises `BackupError`."""
+    ascending, gone = sorted(ordinals), set(ordinals)
+
+    async def has_any(one: RowsObject) -> bool:
+        position = bisect_left(ascending, one.first)
+        if position == len(ascending) or ascending[position] > one.last:
+            return False
+        # Only the first context of an object can have its cursor in an earlier one.
+        return one.first in gone or any(
+            cursor.ordinal in gone for cursor in await read_cursors(uploads.destination, one)
+        )
+
+    kept = []
+    for layer in layers:
+        writer = LayerWriter(uploads)
+        for one in layer:
+            if not await has_any(one):
+                await writer.flush()
+                writer.layer.append(one)
+            elif one.first < one.last:
+                for batch in await read_rows(uploads.destination, one):
+                    if batch.ordinal not in gone:
+                        await writer.add(batch)
+        await writer.flush()
+        if writer.layer:
+            kept.append(writer.layer)
+    return kept
+
+
+async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Layer]:
+    """At most `LAYERS_MAX` layers with the same content. Raises `BackupError`.
+
+    The newest layers are merged, from the oldest one that is no larger than all behind it. So a row
+    is sent again only a few times, as in a size-tiered log-structured merge tree.
+    """
+    kept = [layer for layer in layers if layer]
+    if len(kept) <= LAYERS_MAX:
+        return kept
+    sizes = [sum(one.bytes for one in layer) for layer in kept]
+    start = next(
+        (at for at in range(LAYERS_MAX) if sizes[at] <= sum(sizes[at + 1 :])), LAYERS_MAX - 1
+    )
+    writer = LayerWriter(uploads)
+    async for batch in merged_batches(uploads.destination, kept[start:]):
+        await writer.add(batch)
+    await writer.flush()
+    return [*kept[:start], writer.layer]
+
+
+async def _checked(destination: Destination, path: str, size: int | None, digest: str) -> bytes:
+    for _ in range(2):  # The damage may have happened on the way.
+        data = await destination.get(path, size)
+        if data is None:
+            raise BackupDamaged(f"{path} is missing.")
+        if sha256(data).hexdigest() == digest:
+            return data
+    raise BackupDamaged(f"{path} does not match its hash.")
+
+
+def _with_cursors(
+    batches: list[msgspec.Raw], cursors: Iterator[BackupCursor]
+) -> Iterator[BackupBatch]:
+    for encoded in batches:
+        batch = _batch.decode(encoded)
+        if batch.header is not None:
+            batch.cursor = next(cursors)
+        yield batch
+
+
+def _is_due(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
+    """Whether it is the next chunk of a file. If so, `due` gets the number after it."""
+    digest, number, _ = chunk
+    if due.get(digest) != number:
+        return False
+    due[digest] += 1
+    return True
+
+
+def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
+    batch = BackupBatch(ordinal, messages=header.unsealed, message_ids=header.unsealed_ids)
+    header.unsealed, header.unsealed_ids = [], []
+    return batch if batch.messages else None
+
+
+def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
+    """The readers at the lowest ordinal with their items, the oldest layer first."""
+    present = [(reader, reader.item) for reader in readers if reader.item is not None]
+    if len(present) < 2:
+        return present
+    lowest = min(item.ordinal for _, item in present)
+    return [(reader, item) for reader, item in present if item.ordinal == lowest]

@@ -1,0 +1,328 @@
+"""Recovers each shard from the newest of its surviving replicas, and says what may be missing.
+
+The newest log is the one that would win an election (Raft thesis, section 3.6.1). All its entries
+are applied, because a lost leader may have acknowledged those that are not known to be committed.
+
+The log and the state databases of each data directory are opened as copies, also if they are
+damaged.
+"""
+
+import fcntl
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.offline.repair import ReadArchive, Repair, Replay, find_lost
+from context_node.raft import ConfState, CorruptRecord, EntryKind, LoggedEntry, unpack_log_record
+from context_node.state.window.items import timestamp
+from context_node.storage.data_directory import STATE_NAME
+from context_node.storage.databases.rows import machine_record
+from context_node.storage.databases.snapshots import remove_database
+from context_node.storage.databases.state_store import StateStore
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.errors import StorageCorrupt, StorageError
+from context_node.storage.log.log_store import LogStore
+from context_node.storage.log.metadata import read_identity
+from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
+from context_node.storage.sqlite import MARK_SUFFIX, connect
+
+_ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
+"""The files of a database to open. Without its mark, a WAL is read up to its first damage."""
+
+LOSSES_MAX = 1_000
+"""Maximum number of sentences about single contexts."""
+
+
+@dataclass(slots=True)
+class Directory:
+    """A data directory. `cluster_id` is empty and `shards` is 0 if no file says them."""
+
+    path: Path
+    cluster_id: str = ""
+    shards: int = 0
+    replicas: dict[int, RecoveredShard] = field(default_factory=dict)
+    """By shard, as far as the log can be read."""
+    has_whole_log: bool = False
+
+    def state_files(self) -> Iterator[tuple[int, Path]]:
+        """The state databases with their shards. An intact log names the valid ones."""
+        for path in sorted(self.path.glob("state/*")):
+            if name := STATE_NAME.fullmatch(path.name):
+                replica = self.replicas.get(shard := int(name[1]))
+                if replica is None or replica.generation == name[2] or not self.has_whole_log:
+                    yield shard, path
+
+
+@dataclass(frozen=True, slots=True)
+class StateCopy:
+    """An open copy of a state database."""
+
+    store: StateStore
+    is_whole: bool
+    """False if it opened only without some of its commits."""
+
+
+@contextmanager
+def open_directory(path: Path, scratch: Path) -> Iterator[Directory]:
+    """Read a directory's log. No node can start on it until the block ends. Raises `BackupRefused`
+    and `OSError`."""
+    with ExitStack() as stack:
+        # Not `DiskAccess.lock`, which creates the file. A failing disk is often mounted read-only.
+        with suppress(FileNotFoundError):
+            lock = stack.enter_context((path / "log.db-lock").open("rb"))
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise BackupRefused(f"A node runs on {path}. Stop it first.") from None
+        directory = Directory(path)
+        if not any(directory.state_files()):
+            raise BackupRefused(f"{path} has no state databases. Give a node's --data-dir.")
+        if member := read_identity(str(path / "log.db"), REAL_DISK):
+            directory.cluster_id, directory.shards = member.identity.cluster_id, member.shards
+        _read_log(directory, scratch / "log.db")
+        yield directory
+
+
+def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
+    """Copy a state database and open it; None if it is too damaged. Raises `StorageError` for
+    another format or a full disk, and `OSError`."""
+    for suffixes in _ATTEMPTS:
+        if _copy(original, copy, suffixes):
+            with suppress(StorageCorrupt):
+                return StateCopy(StateStore(str(copy), shard), suffixes is _ATTEMPTS[0])
+    return None
+
+
+def read_entries(replica: RecoveredShard) -> list[LoggedEntry]:
+    """The entries after the truncated ones, committed or not, up to the first damaged record."""
+    entries: list[LoggedEntry] = []
+    with suppress(CorruptRecord):
+        for record in replica.records:
+            found = unpack_log_record(record).entries
+            found = [entry for entry in found if entry[0] > replica.truncated_index]
+            if found:
+                entries[found[0][0] - replica.truncated_index - 1 :] = found
+    return entries
+
+
+@dataclass(frozen=True, slots=True)
+class _Choice:
+    """A state, and the entries of any log that continue it."""
+
+    state: StateCopy
+    entries: list[LoggedEntry]
+
+    @property
+    def end(self) -> tuple[int, int]:
+        """(term, index) of its last entry."""
+        applied = self.state.store.applied()
+        index, term = self.entries[-1][:2] if self.entries else (applied.index, applied.term)
+        return term, index
+
+
+class Survivors:
+    """The surviving directories of one cluster. Call `recover` for each of `groups`."""
+
+    def __init__(self, directories: Sequence[Directory], scratch: Path) -> None:
+        """Raises `BackupRefused` for directories of several clusters."""
+        clusters = {one.cluster_id: one.path for one in directories if one.cluster_id}
+        if len(clusters) > 1:
+            paths = " and ".join(map(str, clusters.values()))
+            raise BackupRefused(f"{paths} belong to different clusters.")
+        self.cluster_id = next(iter(clusters), "")
+        self._files: dict[int, list[Path]] = {}
+        for shard, path in (found for one in directories for found in one.state_files()):
+            self._files.setdefault(shard, []).append(path)
+        counts = [shard + 1 for shard in self._files if shard != SYSTEM_SHARD]
+        self.shards = max(1, *counts, *(one.shards for one in directories))
+        self.groups = [*range(self.shards), SYSTEM_SHARD]
+        self._directories = directories
+        self._scratch = scratch
+        self._absent: list[int] = []
+        self._uncertain: dict[int, int] = {}
+        """By shard that may lack acknowledged writes: the time of the last write that it has."""
+        self._losses: list[str] = []
+
+    async def recover(
+        self, shard: int, archive: ReadArchive | None = None, bucket: Destination | None = None
+    ) -> Path:
+        """A new database with the newest state of a group; an empty one if no replica survived.
+        Raises `StorageError`, `OSError`, and the errors of `archive` and of `bucket`, the object
+        storage of files."""
+        copies = [
+            copy
+            for number, path in enumerate(self._files.get(shard, ()))
+            if (copy := open_state(path, shard, self._scratch / f"{shard}-{number}.db")) is not None
+        ]
+        chosen = None
+        try:
+            choices = sorted(self._choices(shard, copies), key=lambda one: one.end, reverse=True)
+            intact = next((one for one in choices if _is_intact(one.state)), None)
+            if (chosen := intact or next(iter(choices), None)) is None:
+                self._absent.append(shard)
+                store = StateStore(str(self._scratch / f"{shard}-empty.db"), shard)
+            else:
+                store = await self._replayed(chosen, intact is not None, archive)
+                if chosen.end != choices[0].end or not self._has_all_writes(shard, chosen):
+                    self._uncertain[shard] = store.applied().clock_ms
+            store.close()
+        finally:
+            for copy in copies:
+                copy.store.close()
+        for copy in copies:
+            if copy.store.path != store.path:
+                remove_database(copy.store.path, REAL_DISK)
+        return Path(await self._without_lost_files(store.path, shard, bucket))
+
+    def warnings(self) -> list[str]:
+        """What the recovered groups may lack, in sentences. Empty if they have every acknowledged
+        write."""
+        said = [
+            f"The log in {one.path} is damaged or missing."
+            for one in self._directories
+            if not one.has_whole_log and self._uncertain
+        ]
+        if absent := [shard for shard in self._absent if shard != SYSTEM_SHARD]:
+            said.append(
+                f"No usable replica of {_named(absent)} survived: all their contexts are missing,"
+                f" about {100 * len(absent) / self.shards:.0f} % of the cluster's."
+            )
+        if times := {at: ms for at, ms in self._uncertain.items() if at != SYSTEM_SHARD}:
+            used = [ms for ms in times.values() if ms]
+            since = (
+                f" Their last writes in this backup are from {timestamp(min(used))} to"
+                f" {timestamp(max(used))}."
+                if used
+                else ""
+            )
+            said.append(
+                f"Too few intact replicas of {_named(list(times))} survived: their newest"
+                f" acknowledged writes may be missing, also deletions.{since}"
+            )
+        if SYSTEM_SHARD in (*self._absent, *self._uncertain):
+            said.append("The newest changes of named policies may be missing.")
+        if more := len(self._losses[LOSSES_MAX:]):
+            return [*said, *self._losses[:LOSSES_MAX], f"{more:,} more contexts have losses."]
+        return said + self._losses
+
+    def _choices(self, shard: int, copies: list[StateCopy]) -> Iterator[_Choice]:
+        replicas = [one.replicas[shard] for one in self._directories if shard in one.replicas]
+        logs = [(replica, read_entries(replica)) for replica in replicas]
+        # A replica that waits for its first snapshot has no state.
+        for copy in [copy for copy in copies if copy.store.applied().index]:
+            applied = copy.store.applied()
+            yield _Choice(copy, [])
+            for replica, entries in logs:
+                terms = [replica.truncated_term, *(entry[1] for entry in entries)]
+                done = applied.index - replica.truncated_index
+                if 0 <= done < len(entries) and terms[done] == applied.term:
+                    yield _Choice(copy, entries[done:])
+
+    async def _replayed(
+        self, chosen: _Choice, is_intact: bool, archive: ReadArchive | None
+    ) -> StateStore:
+        store, rebuilt = chosen.state.store, list[str]()
+        if not is_intact or machine_record(store.applied().machine).has_trimmed:
+            repair = Repair(store, archive)
+            store = await repair.write(str(self._scratch / f"{store.shard}-repaired.db"))
+            self._losses += repair.losses
+            rebuilt = repair.rebuilt
+        replay = Replay(store)
+        replay.run(chosen.entries, rebuilt=rebuilt)
+        if replay.machine.restore.is_running:
+            self._losses.append(f"Shard {store.shard} has only a part of the backup it restored.")
+        return store
+
+    async def _without_lost_files(self, path: str, shard: int, bucket: Destination | None) -> str:
+        """The database, or another one in its place. This follows the log, whose messages may have
+        a file of the state."""
+        with closing(connect(path, REAL_DISK)) as connection:
+            lost = await find_lost(connection, bucket)
+        if not lost:
+            return path
+        with closing(StateStore(path, shard)) as store:
+            repair = Repair(store, None, lost)
+            new = await repair.write(str(self._scratch / f"{shard}-without-files.db"))
+        new.close()
+        remove_database(path, REAL_DISK)
+        self._losses += repair.losses
+        return new.path
+
+    def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
+        """Whether every majority of the shard's voters includes one whose whole log was read."""
+        members = ConfState.decode(chosen.state.store.applied().conf_state)
+        if any(kind != EntryKind.NORMAL for _, _, kind, _, _ in chosen.entries):
+            return False  # the voters have changed
+        read = set()
+        for directory in self._directories:
+            if directory.has_whole_log and (replica := directory.replicas.get(shard)) is not None:
+                entries = read_entries(replica)
+                index, term = replica.truncated_index, replica.truncated_term
+                if ((entries[-1][1], entries[-1][0]) if entries else (term, index)) > chosen.end:
+                    return False  # no state fits this log
+                read.add(replica.replica_id)
+        halves = [half for half in (members.voters, members.voters_outgoing) if half]
+        return any(len(set(half) - read) <= len(half) // 2 for half in halves)
+
+
+@contextmanager
+def open_survivors(paths: Sequence[Path], scratch: Path) -> Iterator[Survivors]:
+    """Read the logs of these directories. `scratch` is an empty folder. Raises `BackupRefused` and
+    `OSError`."""
+    with ExitStack() as stack:
+        distinct = dict.fromkeys(path.resolve() for path in paths)
+        directories = [stack.enter_context(open_directory(path, scratch)) for path in distinct]
+        yield Survivors(directories, scratch)
+
+
+def _read_log(directory: Directory, copy: Path) -> None:
+    for suffixes in _ATTEMPTS:
+        if not _copy(directory.path / "log.db", copy, suffixes):
+            continue
+        with (
+            suppress(StorageError),
+            closing(LogStore(str(copy), LogIdentity("", "", 0), RAFT_RECORDS)) as log,
+        ):
+            if log.notes.shards is not None:
+                directory.replicas = log.recover()
+                directory.cluster_id = log.notes.identity.cluster_id
+                directory.shards = log.notes.shards
+                directory.has_whole_log = suffixes is _ATTEMPTS[0]
+                break
+    remove_database(str(copy), REAL_DISK)
+
+
+def _copy(original: Path, copy: Path, suffixes: tuple[str, ...]) -> bool:
+    """Returns whether the database exists. SQLite would take an empty file for a new one."""
+    remove_database(str(copy), REAL_DISK)
+    for suffix in suffixes:
+        with suppress(FileNotFoundError):
+            shutil.copyfile(f"{original}{suffix}", f"{copy}{suffix}")
+    return copy.exists() and copy.stat().st_size > 0
+
+
+def _is_intact(copy: StateCopy) -> bool:
+    store = copy.store
+    if not copy.is_whole or store.corruption is not None:
+        return False
+    try:
+        return store.checkpoint() and store.scrub(0, 1 << 32) is not None
+    except StorageCorrupt:
+        return False
+
+
+def _named(shards: list[int]) -> str:
+    """Like "shards 0–3, 7"."""
+    runs: list[list[int]] = []
+    for shard in sorted(shards):
+        if runs and runs[-1][-1] == shard - 1:
+            runs[-1][1:] = [shard]
+        else:
+            runs.append([shard])
+    numbers = ", ".join("–".join(map(str, run)) for run in runs)
+    return f"shard{'s' if len(shards) > 1 else ''} {numbers}"

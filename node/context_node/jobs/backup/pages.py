@@ -1,0 +1,452 @@
+"""Reads a state database for a backup, a page at a time.
+
+    response: bytes = read_page(connection, RowsQuery([Want(ordinal=7)]))
+
+Each page is one short read transaction. A context that needs several is still that of one moment:
+its header is read with the first page, and later ones have only rows that were final by then.
+
+The pages come from a `BackupInput`: the nodes of a cluster, or their data directories.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+from hashlib import blake2b
+from typing import Annotated, Any, Final, Protocol, TypeVar
+
+import apsw
+import msgspec
+
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.format import (
+    BackupBatch,
+    BackupCursor,
+    Header,
+    PackedMessage,
+    Restored,
+    Versions,
+)
+from context_node.state.api.patched_metadata import PatchedRow, row_bytes
+from context_node.state.shard.context import (
+    SEQ_MASK,
+    ContextMeta,
+    exported_record,
+    read_meta,
+    rowid,
+)
+from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.storage.databases.audit import (
+    OWN,
+    RESTORED,
+    NumberedEvent,
+    oldest_first,
+    read_events,
+)
+from context_node.storage.databases.files import HELD, decode_held
+from context_node.storage.databases.packing import CHECKSUM_BYTES
+from context_node.storage.databases.rows import ContextRow, PolicyRow, machine_record
+from context_node.storage.databases.tables import CONTEXTS, PATCHED, read_applied
+
+PAGE_BYTES: Final = 32 << 10
+"""A page ends with the row that brings it to this size."""
+
+FILE_PAGE_BYTES: Final = 2 * CHUNK_BYTES
+
+WANTS_MAX: Final = 256
+"""Maximum number of contexts in a page of rows."""
+
+LISTED_MAX: Final = 1_000
+"""Maximum number of contexts in a page of the listing."""
+
+_ROW_BYTES: Final = 64
+"""What a row counts besides its large value."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=SEQ_MASK >> 1)]
+
+Listing = list[tuple[int, bytes]]
+"""(ordinal, `BackupCursor.digest`), ascending. Empty after the last context."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+_MESSAGES: Final = (
+    "SELECT row_id & 4294967295, packed FROM messages WHERE row_id>? AND row_id<=? ORDER BY row_id"
+)
+_REWRITES: Final = (
+    "SELECT version, record FROM rewrites WHERE ordinal=? AND version>? AND version<=?"
+    " ORDER BY version"
+)
+_IDS: Final = (
+    "SELECT id, seq, version, estimate, digest FROM message_ids WHERE ordinal=? AND id>? AND seq>?"
+    " AND seq<=? ORDER BY id"
+)
+_KEYS: Final = (
+    "SELECT key, number, at, digest, result FROM keys WHERE ordinal=? AND key>? AND number>? AND"
+    " number<=? ORDER BY key"
+)
+_ANCHOR: Final = (
+    f"SELECT (SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages WHERE row_id=?),"
+    " (SELECT record FROM rewrites WHERE ordinal=? AND version<=? ORDER BY version DESC LIMIT 1)"
+)
+
+Result = TypeVar("Result")
+
+
+class Remainder(msgspec.Struct, array_like=True):
+    """The rows of a context that are still to be read: those after these positions, up to `end`."""
+
+    end: BackupCursor
+    seq: int
+    version: int
+    ids_after_seq: int
+    keys_after_number: int
+    id: bytes | None = b""
+    """The hash of the last message id; None after all."""
+    key: bytes | None = b""
+
+
+class Want(msgspec.Struct, frozen=True, array_like=True):
+    """A context to read."""
+
+    ordinal: Number
+    known: BackupCursor | None = None
+    """What the backup has of it already."""
+    remainder: Remainder | None = None
+    """From the page before."""
+
+
+class StateQuery(msgspec.Struct, frozen=True, tag="state"):
+    """Asks for the `ShardState`."""
+
+
+class ListQuery(msgspec.Struct, frozen=True, tag="list"):
+    """Asks for a `Listing` of the first contexts with an ordinal in (after, below)."""
+
+    after: Number
+    below: Number
+
+
+class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
+    """Asks for a `RowsResponse` to each of the first wants, at least one."""
+
+    wants: Annotated[list[Want], msgspec.Meta(min_length=1, max_length=WANTS_MAX)]
+
+
+class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
+    """Asks for the first of the trimmed messages [first, last] of a context, as a list of
+    `PackedMessage`. It is empty if the input has no archive, and None if the context is gone."""
+
+    ordinal: Number
+    first: Number
+    last: Number
+
+
+class FileQuery(msgspec.Struct, frozen=True, tag="file"):
+    """Asks for the bytes [start, start + `FILE_PAGE_BYTES`) of a file of a context, or fewer at its
+    end. None if the context no longer has the file, and empty if its content is corrupt.
+    `read_page` does not respond to this."""
+
+    ordinal: Number
+    digest: bytes
+    start: Number
+
+
+class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
+    """Asks for the first audit events from this number on, as a list of `NumberedEvent`: the
+    group's own, or those that a restore has brought. A shard's own are its records of erasures."""
+
+    first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
+    is_restored: bool = False
+
+
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
+
+PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
+"""The arguments of `BackupInput.ask`, as a node receives them."""
+
+
+class ShardState(msgspec.Struct, frozen=True):
+    """What a state database has besides its contexts."""
+
+    applied_index: int
+    next_ordinal: int
+    clock_ms: int
+    archive_id: str
+    policies: list[PolicyRow]
+    erased_messages: int
+    """Changes with each erasure of a message."""
+
+
+class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
+    """The next rows of a context."""
+
+    batch: BackupBatch | None
+    """None if the context is gone."""
+    is_continuation: bool = False
+    """Of a first batch: whether it adds to the known cursor. If not, the known rows are void."""
+    remainder: Remainder | None = None
+    """If more rows follow. Only the last response of a page has one."""
+
+
+def read_page(connection: apsw.Connection, query: Query) -> bytes:
+    """The encoded response to a query. Blocks. Raises `apsw.Error`, and `BackupRefused` if the
+    database lacks a message."""
+    with connection:
+        result: object
+        match query:
+            case StateQuery():
+                result = _state(connection)
+            case ListQuery():
+                result = _listing(connection, query)
+            case RowsQuery():
+                result = _Page(connection).read(query.wants)
+            case EventsQuery():
+                events = oldest_first(
+                    query.first, LISTED_MAX, RESTORED if query.is_restored else OWN
+                )
+                result = read_events(connection.execute(*events))
+            case ArchivedQuery():
+                result = []
+            case FileQuery():
+                result = None
+        index = read_applied(connection).index
+    return encode_response(index, result)
+
+
+def encode_response(applied_index: int, result: object) -> bytes:
+    """A result with the index of the newest entry that it knows of, as MessagePack."""
+    return _encode((applied_index, result))
+
+
+class _Page:
+    """Reads rows until it is full."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._execute = connection.execute
+        self._room = PAGE_BYTES
+
+    def read(self, wants: list[Want]) -> list[RowsResponse]:
+        responses = []
+        for want in wants:
+            responses.append(self._response(want))
+            if self._room <= 0:
+                break
+        return responses
+
+    def _response(self, want: Want) -> RowsResponse:
+        ordinal = want.ordinal
+        rows: list[Any] = self._execute(CONTEXTS + " WHERE ordinal=?", (ordinal,)).fetchall()
+        if not rows:
+            return RowsResponse(None)
+        row = ContextRow(*rows[0])
+        meta = read_meta(row.record)
+        batch, remainder, known = BackupBatch(ordinal), want.remainder, want.known
+        if remainder is None:
+            if known is not None and not self._continues(row, meta, known):
+                known = None
+            batch.cursor, batch.header = self._cursor(row, meta), self._header(row, meta, known)
+            batch.patched = self._patched(ordinal, meta, known)
+            if known is None:
+                remainder = Remainder(batch.cursor, 0, -1, 0, 0)
+            else:
+                seq = known.sealed_seq
+                remainder = Remainder(batch.cursor, seq, known.version, seq, known.key_number)
+        is_done = self._fill(batch, remainder, meta.archive.trimmed_seq)
+        return RowsResponse(batch, known is not None, None if is_done else remainder)
+
+    def _continues(self, row: ContextRow, meta: ContextMeta, known: BackupCursor) -> bool:
+        """Whether the context has grown from the known state. It has not after an erasure, and
+        may not have if its directory came from a volume snapshot."""
+        anchor, checksum = self._anchor(row, meta, known.sealed_seq, known.version)
+        return (
+            anchor == known.anchor
+            and (checksum == known.checksum or not (checksum and known.checksum))
+            and meta.sealed_seq >= known.sealed_seq
+            and meta.version >= known.version
+            and meta.keys.newest >= known.key_number
+            and meta.rows.patched_revision >= known.patched_revision
+            and meta.rows.preamble_revision >= known.preamble_revision
+        )
+
+    def _anchor(
+        self, row: ContextRow, meta: ContextMeta, seq: int, version: int
+    ) -> tuple[bytes, bytes]:
+        values = (rowid(row.ordinal, seq), row.ordinal, version)
+        ((checksum, rewrite),) = self._execute(_ANCHOR, values)
+        identity = row.id, row.created_at, meta.incarnation, meta.history.erasures
+        return _digest((*identity, rewrite)), checksum or b""
+
+    def _cursor(self, row: ContextRow, meta: ContextMeta) -> BackupCursor:
+        anchor, checksum = self._anchor(row, meta, meta.sealed_seq, meta.version)
+        return BackupCursor(
+            ordinal=row.ordinal,
+            digest=_digest(tuple(row)),
+            anchor=anchor,
+            checksum=checksum,
+            sealed_seq=meta.sealed_seq,
+            version=meta.version,
+            key_number=meta.keys.newest,
+            preamble_revision=meta.rows.preamble_revision,
+            messages=meta.last_seq,
+            patched_revision=meta.rows.patched_revision,
+        )
+
+    def _header(self, row: ContextRow, meta: ContextMeta, known: BackupCursor | None) -> Header:
+        header, ordinal = Header(row._replace(record=exported_record(row.record))), row.ordinal
+        if meta.rows.preamble_revision != (0 if known is None else known.preamble_revision):
+            statement = "SELECT record FROM preambles WHERE ordinal=?"
+            header.preamble = self._execute(statement, (ordinal,)).get
+        if meta.opened:
+            first, last = meta.sealed_seq, meta.last_seq
+            span = rowid(ordinal, first), rowid(ordinal, last)
+            messages: list[Any] = self._execute(_MESSAGES, span).fetchall()
+            ids: list[Any] = self._execute(_IDS, (ordinal, b"", first, last)).fetchall()
+            header.unsealed, header.unsealed_ids = messages, ids
+        if meta.rows.file_bytes:
+            held: list[Any] = self._execute(HELD, (ordinal,)).fetchall()
+            header.files = [(digest, decode_held(record)) for digest, record in held]
+        self._room -= len(_encode(header))
+        return header
+
+    def _patched(
+        self, ordinal: int, meta: ContextMeta, known: BackupCursor | None
+    ) -> list[PatchedRow]:
+        """All in the first page, because a later one would find them changed."""
+        after = 0 if known is None else known.patched_revision
+        if meta.rows.patched_revision == after:
+            return []
+        rows = [PatchedRow(*row) for row in self._execute(PATCHED, (ordinal, 1, SEQ_MASK, after))]
+        self._room -= sum(row_bytes(row.members) for row in rows)
+        return rows
+
+    def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
+        """Add rows to the batch, and advance the remainder. Returns whether it is at the end."""
+        ordinal, end = batch.ordinal, remainder.end
+        if remainder.seq < end.sealed_seq:
+            span = rowid(ordinal, remainder.seq), rowid(ordinal, end.sealed_seq)
+            batch.messages = self._take(_MESSAGES, span)
+            last = batch.messages[-1][0] if self._is_cut(batch.messages) else end.sealed_seq
+            if len(batch.messages) < last - remainder.seq:
+                batch.missing = list(_gaps(batch, remainder.seq, last, trimmed_seq))
+            remainder.seq = last
+        if self._room > 0 and remainder.version < end.version:
+            batch.rewrites = self._take(_REWRITES, (ordinal, remainder.version, end.version))
+            remainder.version = (
+                batch.rewrites[-1][0] if self._is_cut(batch.rewrites) else end.version
+            )
+        if self._room > 0 and remainder.id is not None and remainder.ids_after_seq < end.sealed_seq:
+            values = (ordinal, remainder.id, remainder.ids_after_seq, end.sealed_seq)
+            batch.message_ids = self._take(_IDS, values)
+            remainder.id = batch.message_ids[-1][0] if self._is_cut(batch.message_ids) else None
+        if (
+            self._room > 0
+            and remainder.key is not None
+            and remainder.keys_after_number < end.key_number
+        ):
+            values = (ordinal, remainder.key, remainder.keys_after_number, end.key_number)
+            batch.keys = self._take(_KEYS, values)
+            remainder.key = batch.keys[-1][0] if self._is_cut(batch.keys) else None
+        return self._room > 0
+
+    def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
+        """The rows of a statement until the page is full, and at least one if it has any."""
+        rows, room = [], self._room
+        with closing(self._execute(statement, values)) as found:
+            for row in found:
+                rows.append(row)
+                room -= len(row[-1]) + _ROW_BYTES
+                if room <= 0:
+                    break
+        self._room = room
+        return rows
+
+    def _is_cut(self, rows: list[Any]) -> bool:
+        return bool(rows) and self._room <= 0
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The cluster that is backed up. `now_ms` is its time, in Unix milliseconds."""
+
+    cluster_id: str
+    shards: int
+    now_ms: int
+    versions: Versions = Versions()
+    restored: Restored | None = None
+
+
+class BackupInput(Protocol):
+    """The state databases of a cluster."""
+
+    async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
+        """`read_page` of a database that has applied entry `index_min`; with None, all
+        entries that were acknowledged before the call. Raises `BackupError`."""
+        ...
+
+
+class ShardReader:
+    """Asks an input about one shard; the query types describe the results. Any replica may
+    respond, but no response is older than the one before. Methods raise `BackupError`."""
+
+    def __init__(self, backup_input: BackupInput, shard: int) -> None:
+        self._input = backup_input
+        self._shard = shard
+        self._index: int | None = None
+
+    async def state(self) -> ShardState:
+        """The first call sees all writes that were acknowledged before it."""
+        return await self._ask(StateQuery(), tuple[int, ShardState])
+
+    async def listing(self, after: int, below: int) -> Listing:
+        return await self._ask(ListQuery(after, below), tuple[int, Listing])
+
+    async def rows(self, wants: list[Want]) -> list[RowsResponse]:
+        return await self._ask(RowsQuery(wants), tuple[int, list[RowsResponse]])
+
+    async def archived(self, ordinal: int, first: int, last: int) -> list[PackedMessage] | None:
+        query = ArchivedQuery(ordinal, first, last)
+        return await self._ask(query, tuple[int, list[PackedMessage] | None])
+
+    async def file(self, ordinal: int, digest: bytes, start: int) -> bytes | None:
+        return await self._ask(FileQuery(ordinal, digest, start), tuple[int, bytes | None])
+
+    async def events(self, first: int, *, is_restored: bool) -> list[NumberedEvent]:
+        return await self._ask(EventsQuery(first, is_restored), tuple[int, list[NumberedEvent]])
+
+    async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
+        response = await self._input.ask(self._shard, query, self._index)
+        self._index, result = msgspec.msgpack.decode(response, type=kind)
+        return result
+
+
+def _state(connection: apsw.Connection) -> ShardState:
+    applied = read_applied(connection)
+    machine = machine_record(applied.machine)
+    rows = connection.execute(f"SELECT {', '.join(PolicyRow._fields)} FROM policies ORDER BY name")
+    return ShardState(
+        applied.index,
+        machine.next_ordinal,
+        applied.clock_ms,
+        machine.archive_id,
+        [PolicyRow(*row) for row in rows],
+        machine.erased_messages,
+    )
+
+
+def _listing(connection: apsw.Connection, query: ListQuery) -> Listing:
+    statement = CONTEXTS + " WHERE ordinal>? AND ordinal<? ORDER BY ordinal LIMIT ?"
+    rows = connection.execute(statement, (query.after, query.below, LISTED_MAX))
+    return [(row[0], _digest(row)) for row in rows]
+
+
+def _digest(values: tuple[Any, ...]) -> bytes:
+    return blake2b(_encode(values), digest_size=8).digest()
+
+
+def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
+    """The seqs in (after, last] that the batch lacks. They must be trimmed."""
+    for seq in [*(seq for seq, _ in batch.messages), last + 1]:
+        if seq > after + 1:
+            if seq - 1 > trimmed_seq:
+                raise BackupRefused(
+                    f"Message {seq - 1} of context number {batch.ordinal} is missing."
+                )
+            yield after + 1, seq - 1
+        after = seq

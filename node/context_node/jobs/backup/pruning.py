@@ -1,0 +1,129 @@
+"""Removes backups, and then the objects that no backup needs.
+
+It may run beside backups and other prunes. It removes the files of a backup first, and only then
+looks which objects the others name. A new backup names its base's objects first, and only then
+looks whether the base still exists. So one of the two notices the other.
+"""
+
+import asyncio
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import Final
+
+from context_node.jobs.backup import catalog
+from context_node.jobs.backup.catalog import REQUESTS_MAX, Entry, Survey, list_entries, survey
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.layers import OBJECTS
+
+SUPERSEDED_MS: Final = 60_000
+"""An unfinished backup is removed after this time without a sign of life, if a later one of its
+cluster is complete."""
+
+ABANDONED_MS: Final = 24 * 3_600_000
+"""The same without a later one. Until then the next backup can continue it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """Which complete backups of each cluster stay: those that either rule keeps, and always the
+    newest. Without a rule all stay."""
+
+    keep_last: int | None = None
+    keep_for_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Pruned:
+    """What `prune` did."""
+
+    removed: list[Entry]
+    kept: list[Entry]
+    freed_bytes: int
+
+
+async def prune(
+    destination: Destination,
+    retention: Retention,
+    now_ms: int,
+    name: str | None = None,
+    cluster: str = "",
+) -> Pruned:
+    """Remove the backups that have expired, or those with this name or id. Only backups of clusters
+    whose id begins with `cluster` expire. Raises `BackupRefused` if there is none of that name or a
+    remaining manifest is unreadable, and `BackupFailed`."""
+    found = await survey(destination)
+    if name is None:
+        doomed = [
+            entry
+            for entry in expired(found.entries, retention, now_ms)
+            if (entry.manifest.cluster_id if entry.manifest else "").startswith(cluster)
+        ]
+    elif not (doomed := [entry for entry in found.entries if name in (entry.name, entry.id)]):
+        raise BackupRefused(f"{destination.url} has no backup {name}.")
+    if doomed:  # They may be the only ones whose `seen` has some of the others.
+        await destination.put(catalog.KNOWN, "\n".join(one.id for one in found.entries).encode())
+    removed = [entry for entry in doomed if await _remove(destination, entry)]
+    kept = await list_entries(destination, [*found.folders, *(one.id for one in found.entries)])
+    for entry in kept:
+        if entry.manifest is None and entry.problem is not None:
+            raise BackupRefused(
+                f"No objects were deleted, because backup {entry.name} may need any of them:"
+                f" {entry.problem} If it is lost, remove it with --name {entry.name}"
+            )
+    return Pruned(removed, kept, await _collect(destination, found, removed, kept))
+
+
+def expired(entries: list[Entry], retention: Retention, now_ms: int) -> list[Entry]:
+    """The backups to remove. `entries` has the oldest first."""
+    by_cluster: dict[str | None, list[Entry]] = defaultdict(list)
+    for entry in entries:
+        by_cluster[entry.manifest.cluster_id if entry.manifest else None].append(entry)
+    doomed = []
+    for own in by_cluster.values():
+        # A damaged backup, or one that lacks something, never takes the place of a sound one.
+        sound = [position for position, entry in enumerate(own) if entry.is_sound]
+        has_rule = bool(sound) and retention != Retention()
+        first_kept = sound[-min(len(sound), retention.keep_last or 1)] if has_rule else 0
+        for position, entry in enumerate(own):
+            if entry.is_finished:
+                age_ms, kept_ms = now_ms - entry.started_at_ms, retention.keep_for_ms
+                is_doomed = position < first_kept and (kept_ms is None or age_ms > kept_ms)
+            else:
+                is_superseded = bool(sound) and position < sound[-1]
+                has_failed = entry.manifest is not None and entry.manifest.has_failed
+                limit_ms = SUPERSEDED_MS if is_superseded else ABANDONED_MS
+                is_silent = now_ms - entry.written_at_ms >= limit_ms
+                is_doomed = is_silent or (is_superseded and has_failed)
+            if is_doomed:
+                doomed.append(entry)
+    return doomed
+
+
+async def _remove(destination: Destination, entry: Entry) -> bool:
+    """Delete the files that describe a backup. Returns False if it has just finished."""
+    await destination.delete(catalog.running_path(entry.id))
+    if not entry.is_finished and await destination.info(catalog.manifest_path(entry.id)):
+        return False
+    for path in (catalog.progress_path, catalog.manifest_path, catalog.damaged_path):
+        await destination.delete(path(entry.id))
+    return True
+
+
+async def _collect(
+    destination: Destination, found: Survey, removed: list[Entry], kept: list[Entry]
+) -> int:
+    """Delete the objects that existed before `kept` was read, and that none of them needs."""
+    sizes = dict(found.objects)
+    for entry in removed:
+        sizes.update({one.path: one.bytes for one in entry.objects()})
+    needed = {one.path for entry in kept for one in entry.objects()}
+    unfinished = {entry.id for entry in kept if not entry.is_finished}
+    unused = [
+        path for path in sizes if path not in needed and catalog.writer_of(path) not in unfinished
+    ]
+    for start in range(0, len(unused), REQUESTS_MAX):
+        await asyncio.gather(*map(destination.delete, unused[start : start + REQUESTS_MAX]))
+    for backup_id in {*found.folders, *(entry.id for entry in removed)} - unfinished:
+        await destination.delete_partial_files(f"{OBJECTS}/{backup_id}")
+    return sum(sizes[path] for path in unused)

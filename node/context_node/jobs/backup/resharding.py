@@ -1,0 +1,190 @@
+"""Divides the contexts of a backup among the shards of another cluster.
+
+    plan = await plan_restore(destination, manifest, shards=8)
+    async for shard, part in plan.parts(): ...
+
+Invariant: the parts depend only on the backup, the number of shards and `SPLIT_VERSION`. So a
+repeated restore skips those that a shard has.
+"""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import zstandard
+from msgspec.structs import replace
+
+from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.erasures import KnownErasures
+from context_node.jobs.backup.errors import BackupRefused
+from context_node.jobs.backup.format import BackupBatch, Manifest
+from context_node.jobs.backup.layers import read_batches, read_policies
+from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.context import read_meta
+from context_node.state.shard.loads import (
+    PART_MESSAGES_BYTES_MAX,
+    ContextEnd,
+    LoadPart,
+    RowBatch,
+)
+from context_node.state.shard.policies import policy_decoder
+from context_node.storage.databases.packing import unpacked_bytes
+
+SPLIT_VERSION: Final = 2
+"""Raise it when a change gives other parts for the same backup."""
+
+PART_BYTES: Final = 512 << 10
+"""A part ends with the batch that brings it to this size."""
+
+WAITING_BYTES_MAX: Final = 32 << 20
+"""Limit for the incomplete parts of all shards. With many shards, parts are smaller."""
+
+
+@dataclass(slots=True)
+class RestorePlan:
+    """A backup that was read completely and found intact."""
+
+    destination: Destination
+    manifest: Manifest
+    shards: int
+    policies: list[PolicyRecord]
+    erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
+    """By new shard: (id, seq) of what was erased since the backup; seq 0 is the whole context."""
+    read_messages: int = 0
+    """The sum of the lengths of the histories that `parts` has read."""
+
+    async def parts(
+        self, part_bytes: int = PART_BYTES
+    ) -> AsyncGenerator[tuple[int, LoadPart], None]:
+        """The parts with their shards. The empty parts that end the restore come last. Raises
+        `BackupError`."""
+        backup, size = restore_id(self.manifest), min(part_bytes, WAITING_BYTES_MAX // self.shards)
+        outboxes = [_Outbox(backup) for _ in range(self.shards)]
+        async for shard, batch in self._batches():
+            outbox = outboxes[shard]
+            while (rest := outbox.add(batch)) is not None:
+                yield shard, outbox.take()
+                batch = rest
+            if outbox.bytes >= size:
+                yield shard, outbox.take()
+        for shard, outbox in enumerate(outboxes):
+            if outbox.batches:
+                yield shard, outbox.take()
+        for shard, outbox in enumerate(outboxes):
+            yield shard, outbox.take()
+
+    async def _batches(self) -> AsyncIterator[tuple[int, RowBatch]]:
+        """The rows of all contexts, each batch with its new shard."""
+        for old in self.manifest.shards:
+            shard, end, batch = 0, None, None
+            lost: dict[str, list[bytes]] = {}
+            for file in old.corrupt_files:
+                lost.setdefault(file.context_id, []).append(bytes.fromhex(file.sha256))
+            async for rows in read_batches(self.destination, old):
+                if batch is not None:
+                    yield shard, batch if rows.header is None else replace(batch, end=end)
+                if (header := rows.header) is not None:
+                    row, shard = header.context, shard_for(header.context.id, self.shards)
+                    preamble, lost_files = header.preamble or b"", lost.get(row.id, [])
+                    end = ContextEnd(row.id, row.record, preamble, header.files, lost_files)
+                if end is not None and end.lost_files:
+                    rows.chunks = [one for one in rows.chunks if one[0] not in end.lost_files]
+                batch = _batch(rows)
+                self.read_messages += len(batch.messages)
+            if batch is not None:
+                yield shard, replace(batch, end=end)
+
+
+def restore_id(manifest: Manifest) -> str:
+    """What the shards remember of the backup that they restore."""
+    return f"{manifest.id}/{manifest.cluster_id}/{SPLIT_VERSION}"
+
+
+def backup_id_in(restored: str) -> str:
+    """The id of the backup in a `restore_id`."""
+    return restored.partition("/")[0]
+
+
+def cluster_id_in(restored: str) -> str:
+    """The id of the cluster that made the backup in a `restore_id`."""
+    return restored.partition("/")[2].partition("/")[0]
+
+
+async def plan_restore(
+    destination: Destination,
+    manifest: Manifest,
+    shards: int,
+    on_progress: Callable[[int], None] = lambda _messages: None,
+    known: KnownErasures | None = None,
+) -> RestorePlan:
+    """Read a whole backup, with all its hashes, and find what `known` erases. Raises
+    `BackupError`."""
+    plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
+    messages = 0
+    for old in manifest.shards:
+        async for rows in read_batches(destination, old):
+            if rows.missing:
+                raise BackupRefused(f"Backup {manifest.name} lacks messages that were archived.")
+            if rows.header is None:
+                continue
+            row = rows.header.context
+            meta = read_meta(row.record)
+            if known is not None:
+                for seq in known.of(row.id, meta, manifest.cluster_id, manifest.started_at_ms):
+                    plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, seq))
+            messages += meta.last_seq
+            on_progress(messages)
+    return plan
+
+
+async def _newest_policies(destination: Destination, manifest: Manifest) -> list[PolicyRecord]:
+    """A shard's copy is newer than the original if the shard was read later, or if the system
+    group did not survive."""
+    policies = await read_policies(destination, manifest)
+    rows = [row for group in (*policies.shards, policies.system) for row in group]
+    newest = {row.name: row for row in sorted(rows, key=lambda row: row.generation)}
+    return [policy_decoder.decode(row.record).record for _, row in sorted(newest.items())]
+
+
+class _Outbox:
+    """The next part of one shard."""
+
+    def __init__(self, backup: str) -> None:
+        self.batches: list[RowBatch] = []
+        self.bytes = 0
+        self._backup = backup
+        self._parts = 0
+        self._messages_bytes = 0
+
+    def add(self, batch: RowBatch) -> RowBatch | None:
+        """Add a batch, or as many of its messages as the part may have. Returns the rest."""
+        for count, packed in enumerate(batch.messages):
+            if self._messages_bytes > PART_MESSAGES_BYTES_MAX:
+                self.batches.append(RowBatch(batch.first_seq, batch.messages[:count]))
+                rest = batch.messages[count:]
+                return replace(batch, first_seq=batch.first_seq + count, messages=rest)
+            with suppress(zstandard.ZstdError):  # The node reports a damaged message.
+                self._messages_bytes += unpacked_bytes(packed)
+        self.batches.append(batch)
+        self.bytes += batch.size_bytes()
+        return None
+
+    def take(self) -> LoadPart:
+        self._parts += 1
+        part = LoadPart(self._backup, self._parts, self.batches)
+        self.batches, self.bytes, self._messages_bytes = [], 0, 0
+        return part
+
+
+def _batch(rows: BackupBatch) -> RowBatch:
+    return RowBatch(
+        first_seq=rows.messages[0][0] if rows.messages else 0,
+        messages=[packed for _, packed in rows.messages],
+        ids=rows.message_ids,
+        keys=rows.keys,
+        rewrites=[*rows.rewrites],
+        patched=rows.patched,
+        chunks=rows.chunks,
+    )

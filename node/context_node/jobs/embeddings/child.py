@@ -1,0 +1,122 @@
+"""The process of a local model: `python -m context_node.jobs.embeddings.child MODEL`.
+
+It writes one line of JSON when it is ready: `{}` or `{"error": …}`. Then it reads lines with
+`[number, text]` and writes `{"number": …, "vector": […]}` for each. It ends with its input.
+
+Each text runs alone, so its vector does not depend on the others of a batch.
+"""
+
+import json
+import os
+import signal
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+TOKENS_MAX: Final = 256
+"""The model sees this many tokens of a text, as in Sentence Transformers' all-MiniLM-L6-v2."""
+
+GRAPHS: Final = ("onnx/model.onnx", "model.onnx")
+POOLING: Final = "1_Pooling/config.json"
+
+
+class LoadError(Exception):
+    """The message is a sentence for the operator."""
+
+
+class OnnxModel:
+    """A text encoder with its tokenizer, on one thread. Raises `LoadError`."""
+
+    def __init__(self, name: str) -> None:
+        try:
+            import onnxruntime
+            from tokenizers import Tokenizer, Truncation
+        except ImportError:
+            raise LoadError(
+                "A local model needs `pip install 'contextstore-server[onnx]'`. For an endpoint,"
+                " set `embeddings_url`."
+            ) from None
+        is_cached = _find(name, *GRAPHS, may_download=False) is not None
+        graph, vocabulary = _find(name, *GRAPHS), _find(name, "tokenizer.json")
+        if graph is None or vocabulary is None:
+            raise LoadError(
+                f"`embeddings_model` {name!r} is no folder with model.onnx and tokenizer.json, and"
+                " these files cannot be downloaded from the Hugging Face Hub."
+            )
+        tokenizer = Tokenizer.from_file(vocabulary)
+        tokenizer.padding, tokenizer.truncation = None, Truncation(max_length=TOKENS_MAX)
+        self._tokenizer = tokenizer.compile()
+        pooling = _find(name, POOLING, may_download=not is_cached)
+        self._takes_first = pooling is not None and bool(
+            json.loads(pooling.read_text()).get("pooling_mode_cls_token")
+        )
+        options = onnxruntime.SessionOptions()
+        options.intra_op_num_threads = options.inter_op_num_threads = 1
+        self._session = onnxruntime.InferenceSession(
+            str(graph), options, providers=["CPUExecutionProvider"]
+        )
+
+    def embed(self, text: str) -> list[float]:
+        """The model's own vector of the whole text, or else the mean of those of its tokens."""
+        ids = np.array([self._tokenizer.encode(text).ids], np.int64)
+        given = {
+            "input_ids": ids,
+            "attention_mask": np.ones_like(ids),
+            "token_type_ids": np.zeros_like(ids),
+            "position_ids": np.arange(ids.shape[1], dtype=np.int64)[None],
+        }
+        inputs = {each.name: given[each.name] for each in self._session.get_inputs()}
+        names = [each.name for each in self._session.get_outputs()]
+        name = "sentence_embedding" if "sentence_embedding" in names else names[0]
+        output = self._session.run([name], inputs)[0][0]
+        if output.ndim == 2:
+            output = output[0] if self._takes_first else output.mean(axis=0)
+        vector: list[float] = output.tolist()
+        return vector
+
+
+def _find(model: str, *files: str, may_download: bool = True) -> Path | None:
+    """The first of these files that the model has. Files in the cache need no network."""
+    if Path(model).is_dir():
+        return next((path for file in files if (path := Path(model, file)).is_file()), None)
+    from huggingface_hub import hf_hub_download
+
+    for is_cached in (True, False) if may_download else (True,):
+        for file in files:
+            try:
+                return Path(hf_hub_download(model, file, local_files_only=is_cached))
+            except Exception:  # of the network, of the name or of the cache's folder
+                continue
+    return None
+
+
+def main() -> None:
+    output = os.fdopen(os.dup(1), "w", encoding="utf-8")
+    os.dup2(2, 1)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node, which ends this process.
+    os.nice(5)
+
+    def write(response: dict[str, Any]) -> None:
+        print(json.dumps(response), file=output, flush=True)
+
+    try:
+        model = OnnxModel(sys.argv[1])
+    except LoadError as error:
+        return write({"error": str(error)})
+    except Exception as error:
+        return write({"error": f"The model cannot be loaded: {str(error)[:300]}"})
+    write({})
+    for line in sys.stdin.buffer:
+        number, text = json.loads(line)
+        try:
+            vector = model.embed(text)
+        except Exception as error:  # Its text may quote the message.
+            write({"number": number, "error": type(error).__name__})
+        else:
+            write({"number": number, "vector": vector})
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,115 @@
+"""What search and recall ask of the vectors."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from context_node.base.config.settings import EmbeddingOptions
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.jobs.embeddings.indexer import Histories, Indexer, is_of
+from context_node.jobs.embeddings.model import Floats, Model, closeness, cosines, model_input
+from context_node.jobs.embeddings.store import VectorStore
+from context_node.jobs.summaries.calls import RunError
+from context_node.state.api.searches import Coverage
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import ContextMeta
+from context_node.state.window.ranges import Range
+
+RELATED_MAX: Final = 100
+"""Number of messages that their vectors may add to a search."""
+
+READ_BYTES: Final = 1 << 20
+"""Size of the vectors that are compared in one step. Other searches run between two steps."""
+
+
+class Related(NamedTuple):
+    """The messages that are closest to a query."""
+
+    closeness: dict[int, float]
+    """By seq, in (0, 1]; see `model.closeness`."""
+    coverage: Coverage
+
+
+class Embeddings:
+    """The vectors of one node. Run its `indexer`, and give it every event."""
+
+    def __init__(
+        self,
+        options: EmbeddingOptions,
+        shards: ShardDirectory,
+        histories: Histories,
+        *,
+        data_dir: str,
+        jitter: Callable[[], float],
+    ) -> None:
+        assert options.model is not None
+        self._model = Model(options.model, options)
+        self._store = VectorStore(data_dir)
+        self.indexer = Indexer(options, self._model, self._store, shards, histories, jitter)
+
+    async def related(
+        self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
+    ) -> Related:
+        """The messages of a branch whose meaning is closest to a text. Never fails, and waits for
+        the model at most `wait_s` and its `timeout_s`."""
+        if not (text := model_input(text)):
+            return Related({}, "complete")
+        query, fingerprint = await self._model.query(text, wait_s), self._model.fingerprint
+        try:
+            if query is not None:
+                found = await self._related(context_id, meta, branch, query, fingerprint)
+                if fingerprint == self._model.fingerprint:
+                    return found
+        except RunError:
+            pass
+        self.indexer.counters.fallbacks += 1
+        return Related({}, "unavailable")
+
+    async def _related(
+        self, context_id: str, meta: ContextMeta, branch: Branch, query: bytes, fingerprint: bytes
+    ) -> Related:
+        last = min(branch.head, meta.sealed_seq)
+        done = await self._embedded_seq(context_id, meta)
+        if done < last:
+            self.indexer.enqueue(context_id)
+        erased = [each.seq for each in meta.history.erasures]
+        seqs, found = [np.empty(0, np.int64)], [np.empty(0)]
+
+        def compare(ranges: list[Range]) -> None:
+            some, joined = self._store.read(context_id, ranges)
+            if len(joined) == len(some) * len(query):  # If not, the model has just changed.
+                seqs.append(np.array(some, np.int64))
+                found.append(cosines(query, joined))
+
+        def choose() -> dict[int, float]:
+            every = np.concatenate(seqs)
+            is_kept = ~np.isin(every, erased)
+            scaled = closeness(np.concatenate(found)[is_kept], cosines(query, fingerprint))
+            return _best(every[is_kept], scaled)
+
+        for ranges in _slices(branch, min(done, last), max(1, READ_BYTES // len(query))):
+            await self.indexer.in_thread(partial(compare, ranges))
+        best = await self.indexer.in_thread(choose)
+        return Related(best, "partial" if done < last else "complete")
+
+    async def _embedded_seq(self, context_id: str, meta: ContextMeta) -> int:
+        found = await self.indexer.in_thread(partial(self._store.progress, [context_id]))
+        progress = found.get(context_id)
+        return progress.seq if progress is not None and is_of(progress, meta) else 0
+
+
+def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
+    """The messages of a branch up to `last`, at most `count` at a time."""
+    for first in range(1, last + 1, count):
+        if ranges := branch.between(first, min(last, first + count - 1)):
+            yield ranges
+
+
+def _best(seqs: NDArray[np.int64], scaled: Floats) -> dict[int, float]:
+    """The closest messages; the newer of two that are equally close."""
+    order = np.lexsort((-seqs, -scaled))[:RELATED_MAX]
+    return {int(seqs[at]): float(scaled[at]) for at in order if scaled[at] > 0}

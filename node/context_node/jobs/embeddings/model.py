@@ -1,0 +1,367 @@
+"""The model of a node, with its time limits and whether it works, and the vectors that it gives.
+
+The model has one of two providers: an endpoint, or an ONNX model in another process, which `child`
+implements.
+
+A vector has one signed byte for each dimension. Only its direction counts, so it needs no scale.
+Products are sums of integers, so equal vectors give equal similarities on every machine.
+
+Invariant: vectors are compared only with those of the same model. A name does not prove that, as
+many servers ignore it. So a model is known by its vectors of fixed texts, its fingerprint.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+import numpy as np
+from numpy.typing import NDArray
+
+from context_node.base.config.settings import EmbeddingOptions
+from context_node.jobs.summaries.calls import (
+    HttpCalls,
+    Refused,
+    RunError,
+    check_status,
+    read_key,
+    start_child,
+    stop_child,
+    time_limit,
+)
+
+TEXT_CHARS_MAX: Final = 2_000
+"""The model gets this much of the beginning of a message or a query."""
+
+TEXT_CHARS_MIN: Final = 100
+"""A refused text is halved down to this length. If it is still refused, it gets no vector."""
+
+START_S: Final = 600.0
+"""Time limit for loading a model, which may be a download."""
+
+BATCH_S: Final = 60.0
+"""Time limit for one call in the background."""
+
+QUERIES_MAX: Final = 64
+"""Number of queries whose vectors are cached, and of those that wait for the model."""
+
+MISSES_MAX: Final = 3
+"""After so many failed or late queries in a row, queries do not wait for `PAUSE_S`."""
+
+PAUSE_S: Final = 5.0
+
+SAME_COSINE: Final = 0.98
+"""Two vectors of one text from the same model are at least so close. Hosted models vary a bit."""
+
+PROBES: Final = (
+    "The tide was low when the survey of the harbour wall began.",
+    "Could you say that again, please?",
+    "Copper conducts heat better than steel.",
+    "Der Zug nach Basel fällt heute aus.",
+    "The committee postponed its vote until spring.",
+    "Thanks, that is all for now.",
+    "Moss grows slowly on the north side of old stones.",
+    "明天图书馆不开门。",
+)
+"""The texts of the fingerprint. They also show how close unrelated texts are for a model."""
+
+
+def model_input(text: str) -> str:
+    """What the model gets of a text. Empty without a letter or a digit: such a text has a vector
+    that is close to every short query."""
+    text = text.strip()[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+    return text if any(map(str.isalnum, text)) else ""
+
+
+def is_same_model(one: bytes, other: bytes) -> bool:
+    """Whether two fingerprints come from one model."""
+    if not one or len(one) != len(other):
+        return False
+    size = len(one) // len(PROBES)
+    pairs = ((one[at : at + size], other[at : at + size]) for at in range(0, len(one), size))
+    return all(cosines(*pair)[0] >= SAME_COSINE for pair in pairs)
+
+
+class Model:
+    """Serves nothing until `adopt`, and again after `suspend`."""
+
+    def __init__(self, name: str, options: EmbeddingOptions) -> None:
+        self.fingerprint = b""
+        """Of the model in use; empty while there is none."""
+        self.is_suspect = False
+        """Whether a query has failed since the last `probe`."""
+        self.is_used = False
+        """Whether it was called since the last `probe`."""
+        self._provider = LocalModel(name) if options.url is None else Endpoint(options.url, options)
+        self._timeout_s = options.timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._queries: dict[bytes, bytes] = {}
+        """Vectors by the digest of their text, the oldest first."""
+        self._waiting = self._misses = 0
+        self._paused_until_s = 0.0
+
+    async def probe(self) -> bytes:
+        """The fingerprint of the model that responds now. Raises `RunError`."""
+        self.is_suspect = False
+        if not self.fingerprint:
+            async with time_limit(START_S, f"The model did not load in {START_S:g} s."):
+                await self._provider.start()
+        vectors = await self._call(PROBES)
+        self.is_used = False
+        if len(set(map(len, vectors))) != 1:
+            raise RunError("invalid", "The model's vectors have different lengths.")
+        return b"".join(vectors)
+
+    def adopt(self, fingerprint: bytes) -> None:
+        """Serve with this model. The store has only its vectors."""
+        if fingerprint != self.fingerprint:
+            self.forget_queries()
+        self.fingerprint, self._misses = fingerprint, 0
+
+    def suspend(self) -> None:
+        """Let keywords serve until the next `adopt`."""
+        self.fingerprint = b""
+
+    def forget_queries(self) -> None:
+        """A query may be the text of an erased message."""
+        self._queries.clear()
+
+    async def close(self) -> None:
+        await self._provider.close()
+
+    async def embed(self, texts: Sequence[str]) -> list[bytes | None]:
+        """A vector for each text; None for one that the model refuses. Raises `RunError`."""
+        if not texts:
+            return []
+        try:
+            return [self._checked(vector) for vector in await self._call(texts)]
+        except Refused:
+            await self._call(PROBES[:1])  # It raises if the texts are not the reason.
+        if len(texts) > 1:
+            return [vector for text in texts for vector in await self.embed([text])]
+        return [await self._shortened(texts[0][: len(texts[0]) // 2])]
+
+    async def query(self, text: str, wait_s: float) -> bytes | None:
+        """The vector of a query; None if the model fails, is late or has too much to do."""
+        fingerprint = self.fingerprint
+        if not fingerprint:
+            return None
+        digest = blake2b(text.encode(), digest_size=16).digest()
+        if digest in self._queries:
+            return self._queries[digest]
+        if self._waiting >= QUERIES_MAX or self._loop.time() < self._paused_until_s:
+            return None
+        vector = None
+        self._waiting += 1
+        try:
+            async with asyncio.timeout(min(wait_s, self._timeout_s)):
+                vector = await self._shortened(text)
+            self._misses = 0
+        except (RunError, TimeoutError) as error:
+            self.is_suspect |= isinstance(error, RunError)
+            self._misses += 1
+            if self._misses >= MISSES_MAX:
+                self._paused_until_s = self._loop.time() + PAUSE_S
+        finally:
+            self._waiting -= 1
+        if vector is None or fingerprint != self.fingerprint:
+            return None
+        self._queries[digest] = vector
+        if len(self._queries) > QUERIES_MAX:
+            del self._queries[next(iter(self._queries))]
+        return vector
+
+    async def _shortened(self, text: str) -> bytes | None:
+        """The vector of the text, or of as much of it as the model takes."""
+        while text:
+            with suppress(Refused):
+                return self._checked((await self._call([text]))[0])
+            text = text[: len(text) // 2] if len(text) > TEXT_CHARS_MIN else ""
+        return None
+
+    async def _call(self, texts: Sequence[str]) -> list[bytes]:
+        self.is_used = True
+        async with time_limit(BATCH_S, f"The model did not respond in {BATCH_S:g} s."):
+            return await self._provider.embed(texts)
+
+    def _checked(self, vector: bytes) -> bytes:
+        if len(vector) * len(PROBES) != len(self.fingerprint):
+            raise RunError("changed", "The model's vectors have another length than before.")
+        return vector
+
+
+# --- an endpoint --------------------------------------------------------------------------------
+
+NUMBER_BYTES_MAX: Final = 40
+"""Of a number in a response, with its indentation."""
+
+_ADVICE: Final = {
+    401: "check `embeddings_key_file`",
+    403: "check `embeddings_key_file`",
+    404: "check `embeddings_url` and `embeddings_model`",
+    429: "it limits requests, or its credit is used up",
+    501: "start llama-server with --embeddings",
+}
+
+
+class _Embedding(msgspec.Struct):
+    embedding: list[float]
+    index: int = 0
+
+
+class _Response(msgspec.Struct):
+    data: list[_Embedding]
+
+
+_decode_response = msgspec.json.Decoder(_Response).decode
+
+
+class Endpoint:
+    """Calls `POST /embeddings` of an OpenAI-compatible API. Call `close` at the end.
+
+    Source: https://platform.openai.com/docs/api-reference/embeddings
+    """
+
+    def __init__(self, url: str, options: EmbeddingOptions) -> None:
+        self._url = url.rstrip("/").removesuffix("/embeddings") + "/embeddings"
+        self._options = options
+        self._calls = HttpCalls()
+
+    async def start(self) -> None:
+        """An endpoint needs no preparation."""
+
+    async def embed(self, texts: Sequence[str]) -> list[bytes]:
+        """A vector for each text. Raises `RunError`. The caller limits the time."""
+        headers = self._headers()
+        body = msgspec.json.encode({"model": self._options.model, "input": texts})
+        bytes_max = len(texts) * DIMENSIONS_MAX * NUMBER_BYTES_MAX
+        status, data = await self._calls.post(self._url, body, headers, bytes_max)
+        check_status(status, data, _ADVICE)
+        try:
+            found = _decode_response(data).data
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            found = []
+        if len(found) != len(texts):
+            raise RunError("invalid", "The response does not have an embedding for each text.")
+        return [quantised(each.embedding) for each in sorted(found, key=lambda each: each.index)]
+
+    def _headers(self) -> dict[str, str]:
+        if (file := self._options.key_file) is None:
+            return {}
+        key = read_key(file, "`embeddings_key_file` is missing or has no key.")
+        return {"Authorization": f"Bearer {key}"}
+
+    async def close(self) -> None:
+        await self._calls.close()
+
+
+# --- a local model ------------------------------------------------------------------------------
+
+CHILD: Final = "context_node.jobs.embeddings.child"
+
+_ONE_THREAD: Final = {
+    "OPENBLAS_NUM_THREADS": "1",
+    "RAYON_NUM_THREADS": "1",
+    "TOKENIZERS_PARALLELISM": "false",
+    "HF_HUB_DISABLE_TELEMETRY": "1",
+}
+
+
+class _Line(msgspec.Struct):
+    number: int = 0
+    vector: list[float] = []
+    error: str = ""
+
+
+_decode_line = msgspec.json.Decoder(_Line).decode
+
+
+class LocalModel:
+    """Starts the process and talks to it. Call `close` at the end."""
+
+    def __init__(self, model: str) -> None:
+        self._model = model
+        self._process: asyncio.subprocess.Process | None = None
+        self._number = 0
+        self._turn = asyncio.Lock()
+        """For one text. It is fair, so a query waits for one text of a batch, not for all."""
+
+    async def start(self) -> None:
+        """Start a new process and wait until it has the model. Raises `RunError`."""
+        await self.close()
+        async with self._turn:
+            try:
+                self._process = await start_child([CHILD, self._model], _ONE_THREAD)
+            except OSError as error:
+                raise RunError("crashed", f"The model's process cannot start: {error}.") from None
+            if reason := (await self._read()).error:
+                raise RunError("config", reason)
+
+    async def embed(self, texts: Sequence[str]) -> list[bytes]:
+        """A vector for each text. Raises `RunError`. The caller limits the time."""
+        return [await self._embed_one(text) for text in texts]
+
+    async def _embed_one(self, text: str) -> bytes:
+        async with self._turn:
+            stdin = None if self._process is None else self._process.stdin
+            if stdin is None or stdin.is_closing():
+                raise _ended()
+            self._number += 1
+            stdin.write(msgspec.json.encode([self._number, text]) + b"\n")
+            # A caller that was cancelled has left its line.
+            while (line := await self._read()).number != self._number:
+                pass
+            if line.error:
+                raise Refused("model", f"The model raised {line.error}.")
+            return quantised(line.vector)
+
+    async def _read(self) -> _Line:
+        if self._process is None or self._process.stdout is None:
+            raise _ended()
+        try:
+            return _decode_line(await self._process.stdout.readline())
+        except (msgspec.DecodeError, ValueError, OSError):
+            raise _ended() from None
+
+    async def close(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            await stop_child(process)
+
+
+def _ended() -> RunError:
+    return RunError("crashed", "The model's process has ended. It may lack memory.")
+
+
+# --- vectors as bytes ----------------------------------------------------------------------------
+
+DIMENSIONS_MAX: Final = 16_384
+
+Floats = NDArray[np.float64]
+
+
+def quantised(values: Sequence[float]) -> bytes:
+    """A model's vector as bytes. Raises `RunError` if it has no direction."""
+    vector = np.asarray(values, np.float64)
+    if not 0 < len(vector) <= DIMENSIONS_MAX or not np.isfinite(vector).all() or not vector.any():
+        raise RunError("invalid", "The model returned a vector that is empty, zero or too long.")
+    return bytes(np.rint(vector / np.abs(vector).max() * 127).astype(np.int8).tobytes())
+
+
+def cosines(query: bytes, joined: bytes) -> Floats:
+    """The cosine of `query` with each vector in `joined`, in [-1, 1]."""
+    vector = np.frombuffer(query, np.int8).astype(np.int32)
+    rows = np.frombuffer(joined, np.int8).reshape(-1, len(query)).astype(np.int32)
+    squares = np.einsum("ij,ij->i", rows, rows).astype(np.float64) * float(vector @ vector)
+    found: Floats = np.einsum("ij,j->i", rows, vector) / np.sqrt(squares)
+    return found
+
+
+def closeness(found: Floats, unrelated: Floats) -> Floats:
+    """Cosines on a scale that is the same for all models: 0 for an ordinary message, 1 for the
+    query itself. `unrelated` are the cosines of other texts; they decide what is ordinary in a
+    short conversation."""
+    ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))
+    return (found - ordinary) / (1 - ordinary)

@@ -1,0 +1,421 @@
+"""Runs the compactors for the shards that this node leads.
+
+A context has at most one run at a time, and the node at most `compactions_max` in all. A free slot
+goes to the tenant with the fewest runs. A failed run changes nothing in the window; the next one
+begins after a pause that grows with each failure. If a configuration keeps failing for a tenant,
+that tenant's runs of it stop, and are tried again one at a time (`Circuits`). Summaries then count
+as not healthy. A new key or a change of the policy ends the pause.
+"""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import replace
+
+from context_node.base.backoff import Backoff
+from context_node.base.config.settings import CompactorOptions
+from context_node.base.security.files import WatchedSecret
+from context_node.base.telemetry.logs import log_unexpected
+from context_node.control.health.services import HEALTHY, ServiceHealth
+from context_node.jobs.summaries.calls import HttpCalls, Refused, RunError, time_limit
+from context_node.jobs.summaries.replacements import (
+    check_size,
+    summary,
+    webhook_replacement,
+)
+from context_node.jobs.summaries.scheduler import CompactorRun, Key, Scheduler
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    ContextTombstoned,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+    VersionConflict,
+)
+from context_node.state.api.requests import Compact, NewMessage
+from context_node.state.api.results import Rewritten
+from context_node.state.compaction.compactors import Compactor, Summarize, Webhook
+
+logger = logging.getLogger("contextstore.compactors")
+
+LOOK_S = 0.25
+"""Longest time between looks at the waiting contexts."""
+
+BACKOFF_MAX_S = 600.0
+
+KEY_BACKOFF_MAX_S = 20.0
+"""The same after a missing or refused key. A context's pause is stored in the log, where a new key
+cannot end it. So it is short, and the circuit limits the calls."""
+
+PAUSED_MS = 5_000
+"""Time until a context is looked at again whose endpoint has all its slots in use, or keeps
+failing. A slot that becomes free ends the first kind of wait early."""
+
+WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
+"""Attempts to write a result while the shard has no leader or too much work."""
+
+WORKING_S = 900.0
+"""Time after a policy's last success in which a refusal is blamed on the context alone. Later the
+policy shows it too: providers also respond with 400 to wrong parameters, or without credit."""
+
+REFUSED_CONTEXTS_MIN = 3
+"""Summaries are not healthy if a configuration has refused this many contexts, and has accepted
+none, for `WORKING_S`."""
+
+REVIEW_S = 1.0
+"""Interval between looks at the failing configurations."""
+
+STOP_S = 2.0
+"""Longest time for which a run delays the end of its node."""
+
+_LATE = VersionConflict, ContextNotFound, ContextTombstoned
+"""Errors that reject a correct result because it has come too late."""
+
+
+@dataclass(slots=True)
+class CompactorCounters:
+    """Counters for metrics."""
+
+    running: int = 0
+    done: int = 0
+    seconds: float = 0.0
+    """Total duration of all runs."""
+
+
+@dataclass(slots=True)
+class _Failing:
+    """A configuration of a tenant that has had no success since `since_s`."""
+
+    policy: str
+    compactor: Compactor
+    key: WatchedSecret
+    error: RunError
+    since_s: float
+    last_s: float
+    refused: set[str] = field(default_factory=set)
+    """Ids of contexts that it has refused, at most `REFUSED_CONTEXTS_MIN`."""
+
+    @property
+    def refuses_all(self) -> bool:
+        return len(self.refused) >= REFUSED_CONTEXTS_MIN and self.last_s - self.since_s >= WORKING_S
+
+
+class Compactors:
+    """The compactors of one node. `run` works until it is cancelled. `jitter` returns numbers in
+    [0, 1). `tenant_of` returns the tenant of a context id; without it there is only one."""
+
+    def __init__(
+        self,
+        runs: Scheduler,
+        compact: Callable[[str, Compact], Awaitable[Rewritten]],
+        with_files: Callable[[str, bytes], Awaitable[bytes]],
+        options: CompactorOptions,
+        *,
+        now_ms: Callable[[], int],
+        jitter: Callable[[], float],
+        tenant_of: Callable[[str], str] = lambda _: "",
+    ) -> None:
+        self.counters = CompactorCounters()
+        self.circuits = Circuits()
+        self.health = ServiceHealth(HEALTHY)
+        self._failing: dict[Hashable, _Failing] = {}
+        self._runs = runs
+        self._compact = compact
+        self._with_files = with_files
+        self._options = options
+        self._now_ms = now_ms
+        self._jitter = jitter
+        self._tenant_of = tenant_of
+        self._loop = asyncio.get_running_loop()
+        self._busy: dict[Key, str] = {}
+        """The contexts in work, with the address that each uses; empty until that is known."""
+        self._paused: dict[Key, str] = {}
+        """Those of them whose configuration is paused, with its last error. Their run fails without
+        a call, so that their windows get the warning."""
+        self._served_s: dict[str, float] = {}
+        """By tenant, when it last got a slot."""
+        self._works_until_s: dict[str, float] = {}
+        """By policy; see `WORKING_S`."""
+        self._calls = HttpCalls(options.compactor_keys_dir)
+
+    def paused_count(self) -> int:
+        """Number of configurations that are paused because they keep failing, for each tenant."""
+        return self.circuits.open_count(self._loop.time())
+
+    async def run(self) -> None:
+        """Begin runs until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._keep_reviewing(), name="failing compactors")
+                while True:
+                    keys = self._candidates()
+                    for key in keys:
+                        self._busy[key] = ""
+                        group.create_task(self._work(key), name="compaction")
+                        await asyncio.sleep(0)  # The task ends at once unless it takes the slot.
+                        if key in self._busy:
+                            break
+                    if not keys:
+                        await self._runs.due.changed(LOOK_S)
+        finally:
+            await self._calls.close()
+
+    async def _keep_reviewing(self) -> None:
+        """Forget the failures that no longer matter, and set the health from the others."""
+        while True:
+            for config, one in list(self._failing.items()):
+                if (
+                    one.key.has_changed()
+                    or not self._runs.is_current(one.policy, one.compactor)
+                    or self._loop.time() > one.last_s + FORGOTTEN_S
+                ):
+                    self._forget(config)
+            for config, one in self._failing.items():
+                if self.circuits.is_open(config) or one.refuses_all:
+                    self.health.set_failing(one.error.cause, f"Policy {one.policy}: {one.error}")
+                    break
+            else:
+                self.health.set_healthy()
+            await asyncio.sleep(REVIEW_S)
+
+    def _forget(self, config: Hashable) -> None:
+        self._failing.pop(config, None)
+        self.circuits.note(config, self._loop.time(), has_failed=False)
+
+    def _candidates(self) -> list[Key]:
+        """The contexts that may get a free slot, in order: by their tenant's number of runs, then
+        by its last turn, then by their own wait."""
+        if len(self._busy) >= self._options.compactions_max:
+            return []
+        waiting: defaultdict[str, list[Key]] = defaultdict(list)
+        full = self._full_addresses()
+        for key, due in self._runs.due.ready(self._now_ms(), full=full):
+            if due.tenant is None:
+                due.tenant = self._tenant_of(key[1])
+            if key not in self._busy:
+                waiting[due.tenant].append(key)
+        runs = Counter(self._tenant_of(context_id) for _, context_id in self._busy)
+        tenants = sorted(waiting, key=lambda one: (runs[one], self._served_s.get(one, 0)))
+        return [key for tenant in tenants for key in waiting[tenant]]
+
+    def _full_addresses(self) -> set[str]:
+        """One address never gets all slots: if it is slow, the others go on."""
+        most = max(1, self._options.compactions_max - 1)
+        return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
+
+    async def _work(self, key: Key) -> None:
+        """Shorten one context. Never raises."""
+        began_s = self._loop.time()
+        try:
+            run = await self._runs.begin(key, partial(self._pause_ms, key))
+            if run is None:
+                return
+            if key in self._paused:
+                await self._runs.fail(run, self._paused[key], PAUSED_MS)
+                return
+            self.counters.running += 1
+            try:
+                await self._finish(run)
+            except asyncio.CancelledError:
+                # The node stops. The next leader would wait for the deadline of the run.
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(STOP_S):
+                        await self._runs.fail(run, "The node stopped.", 0)
+                raise
+            finally:
+                self.counters.running -= 1
+                self.counters.seconds += self._loop.time() - began_s
+        except Exception as error:
+            log_unexpected(logger, "a compaction", error)
+        finally:
+            del self._busy[key]
+            self._paused.pop(key, None)
+            self._runs.due.wake()
+
+    def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
+        """The time until a context may use its compactor. With 0 it has taken a slot."""
+        address, tenant = compactor.address(), self._tenant_of(key[1])
+        if address in self._full_addresses():
+            if (due := self._runs.due.get(key)) is not None:
+                due.address = address
+            return PAUSED_MS
+        if not self.circuits.allows(config := (tenant, repr(compactor)), self._loop.time()):
+            if shows_error:
+                return PAUSED_MS
+            self._paused[key] = str(self._failing[config].error)
+        self._busy[key], self._served_s[tenant] = address, self._loop.time()
+        return 0
+
+    async def _finish(self, run: CompactorRun) -> None:
+        config = self._tenant_of(run.context_id), repr(run.compactor)
+        key = self._watch_key(run.compactor)
+        limit_s = run.compactor.timeout_s
+        late = f"There was no response within {limit_s:g} s (`timeout_s`)."
+        try:
+            async with time_limit(limit_s, late):
+                messages = await self._replacement(run)
+                await check_size(run, messages)
+            await self._write(run, messages)
+        except RunError as error:
+            # Also after a refusal: if that was the attempt after a pause, it must end the pause.
+            if self.circuits.note(config, self._loop.time(), has_failed=error.blames_endpoint):
+                logger.warning(
+                    "paused the compactor of policy %s, because it keeps failing",
+                    run.policy,
+                    extra={"event": "compactor_paused", "policy": run.policy},
+                )
+            if error.blames_endpoint or isinstance(error, Refused):
+                self._note_failing(config, run, key, error)
+            await self._fail(run, error)
+        except Exception as error:
+            log_unexpected(logger, "a compaction", error)
+            await self._fail(run, RunError("unexpected", "Internal error; see the node's log."))
+        else:
+            self._forget(config)
+            self._works_until_s[run.policy] = self._loop.time() + WORKING_S
+            self.counters.done += 1
+            self._runs.finish(run)
+
+    def _watch_key(self, compactor: Compactor) -> WatchedSecret:
+        folder = self._options.compactor_keys_dir
+        name = compactor.key if isinstance(compactor, Summarize | Webhook) else None
+        return WatchedSecret(folder / name if folder and name else None)
+
+    def _note_failing(
+        self, config: Hashable, run: CompactorRun, key: WatchedSecret, error: RunError
+    ) -> None:
+        now_s = self._loop.time()
+        first = _Failing(run.policy, run.compactor, key, error, now_s, now_s)
+        failing = self._failing.setdefault(config, first)
+        failing.error, failing.last_s = error, now_s
+        if isinstance(error, Refused) and len(failing.refused) < REFUSED_CONTEXTS_MIN:
+            failing.refused.add(run.context_id)
+
+    async def _replacement(self, run: CompactorRun) -> list[NewMessage]:
+        match run.compactor:
+            case Summarize() as config:
+                return await summary(self._calls, run, config)
+            case Webhook() as config:
+                run = await self._inlined(run)
+                return await webhook_replacement(self._calls, run, config, self._now_ms())
+        raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
+
+    async def _inlined(self, run: CompactorRun) -> CompactorRun:
+        """The run with the files of its messages."""
+        try:
+            messages = await self._with_files(run.context_id, run.messages)
+        except ApiError as error:
+            raise RunError("conflict", error.message, blames_endpoint=False) from None
+        return replace(run, messages=messages)
+
+    async def _write(self, run: CompactorRun, messages: list[NewMessage]) -> None:
+        request = Compact(
+            messages,
+            run.covers,
+            if_version=run.version,
+            key=run.name,
+            if_incarnation=run.incarnation,
+        )
+        for left in reversed(range(WRITE_TRIES)):
+            try:
+                await self._runs.turn()
+                await self._compact(run.context_id, request)
+                return
+            except (Unavailable, Overloaded, OutcomeUnknown) as error:
+                if not left:
+                    raise RunError("write", error.message, blames_endpoint=False) from None
+                await asyncio.sleep(WRITE_PAUSE_S)
+            except ApiError as error:
+                if isinstance(error, _LATE) or error.details.get("field") == "covers":
+                    text = "The messages were rewritten or deleted before the result arrived."
+                    raise RunError("conflict", text, blames_endpoint=False) from None
+                raise RunError("refused", error.message) from None
+
+    async def _fail(self, run: CompactorRun, error: RunError) -> None:
+        self.health.count(error.cause)
+        logger.warning(
+            "a compaction failed: %s",
+            error,
+            extra={
+                "event": "compaction_failed",
+                "context_id": run.context_id,
+                "policy": run.policy,
+                "cause": error.cause,
+                "reason": str(error),
+            },
+        )
+        max_s = KEY_BACKOFF_MAX_S if error.cause in ("login", "key") else BACKOFF_MAX_S
+        backoff = Backoff(self._options.backoff_s, max_s)
+        pause_ms = round(1000 * backoff.pause_s(run.failures, self._jitter()))
+        works = self._loop.time() < self._works_until_s.get(run.policy, 0)
+        blames_policy = error.blames_endpoint or (isinstance(error, Refused) and not works)
+        await self._runs.fail(run, str(error), pause_ms, blames_policy=blames_policy)
+
+
+# --- configurations that keep failing ------------------------------------------------------------
+
+FAILURES_MAX = 5
+"""Number of failures in a row after which a configuration is not used."""
+
+CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
+
+FORGOTTEN_S = 900.0
+"""A configuration that is not used for this time after its pause has changed, or needs no more
+runs. Contexts that wait try again sooner."""
+
+
+@dataclass(slots=True)
+class _Circuit:
+    failures: int = 0
+    until_s: float = 0.0
+    """Time of the next attempt, or of the last failure before the circuit opened."""
+
+
+class Circuits:
+    """The failing configurations, each with its tenant. Not addresses: others may call the same one
+    with the right key. Not for all tenants: the messages of one may cause timeouts, or answers that
+    are too long. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._failing: dict[Hashable, _Circuit] = {}
+
+    def allows(self, config: Hashable, now_s: float) -> bool:
+        """Whether a call may be made now. The first call after a pause makes others wait for its
+        result."""
+        circuit = self._failing.get(config)
+        if circuit is None or circuit.failures < FAILURES_MAX:
+            return True
+        if now_s < circuit.until_s:
+            return False
+        circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
+        return True
+
+    def note(self, config: Hashable, now_s: float, *, has_failed: bool) -> bool:
+        """Note the result of a call. Returns whether it opened the circuit."""
+        if not has_failed:
+            self._failing.pop(config, None)
+            return False
+        circuit = self._failing.setdefault(config, _Circuit())
+        circuit.failures += 1
+        circuit.until_s = now_s
+        if circuit.failures < FAILURES_MAX:
+            return False
+        circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
+        return circuit.failures == FAILURES_MAX
+
+    def is_open(self, config: Hashable) -> bool:
+        """Whether a configuration is paused, or tried with single calls."""
+        return config in self._failing and self._failing[config].failures >= FAILURES_MAX
+
+    def open_count(self, now_s: float) -> int:
+        """Number of configurations that are not used now."""
+        return sum(
+            circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
+            for circuit in list(self._failing.values())
+        )
