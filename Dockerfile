@@ -2,7 +2,7 @@
 #
 #   docker build -t contextstore .
 #
-# BUILDER builds the wheels of the server and the Python client, and needs a Rust toolchain. With
+# BUILDER builds the wheels of the server, the library and the Python client, and needs a Rust toolchain. With
 # WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used instead.
 # Appends need about a tenth less CPU time with Python 3.14 than with 3.11.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm

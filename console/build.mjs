@@ -4,7 +4,7 @@ import { readFile, writeFile } from "node:fs/promises";
 
 import { build } from "esbuild";
 
-const folder = process.argv[2] ?? "../node/context_node/console";
+const folder = process.argv[2] ?? "../node/context_node/http/pages";
 
 for (const [name, script, style] of [
   ["index.html", "src/main.tsx", "src/style/index.css"],

@@ -57,12 +57,14 @@ def unclean(lock: Path) -> Iterator[str]:
 
 def problems() -> Iterator[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    client = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
-    # The client is installed from this repository, so the locks have only its dependencies.
-    runtime: list[str] = [*project["project"]["dependencies"], *client["dependencies"]]
-    if (pin := f"{client['name']}=={client['version']}") not in runtime:
-        yield f"pyproject.toml: the dependencies lack {pin}"
-    runtime = [text for text in runtime if Requirement(text).name != client["name"]]
+    runtime: list[str] = project["project"]["dependencies"]
+    # These are installed from this repository, so the locks have only their dependencies.
+    for folder in ("windows", "clients/python"):
+        own = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())["project"]
+        if (pin := f"{own['name']}=={own['version']}") not in runtime:
+            yield f"pyproject.toml: the dependencies lack {pin}"
+        runtime = [text for text in runtime if Requirement(text).name != own["name"]]
+        runtime += own["dependencies"]
     extras: dict[str, list[str]] = project["project"]["optional-dependencies"]
     build: list[str] = project["build-system"]["requires"]
     base, operator, dev, builder = (

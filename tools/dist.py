@@ -20,6 +20,7 @@ NAMESPACE = RELEASE = "contextstore"
 PARTS = ("server", "clients", "kubernetes")
 VERSIONED = (
     "pyproject.toml",
+    "windows/pyproject.toml",
     "clients/python/pyproject.toml",
     "clients/python/contextstore/core/options.py",
     "clients/typescript/package.json",
@@ -83,7 +84,8 @@ def build_server(source: Path, built: Path) -> None:
 
 
 def build_clients(source: Path, built: Path) -> None:
-    print("Building the clients", flush=True)
+    print("Building the library and the clients", flush=True)
+    run(*BUILD, "--out-dir", built, source / "windows")
     run(*BUILD, "--out-dir", built, source / "clients/python")
     typescript = source / "clients/typescript"
     run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=typescript)

@@ -1,4 +1,4 @@
-"""Makes node/context_node/formats/models.toml: what each model's requests must keep to.
+"""Makes windows/context_windows/models/models.toml: what each model's requests must keep to.
 
 Sizes and kinds of media come from the table in litellm's wheel, rules from the providers'
 documentation (`RULES`) and from the chat templates of open models (`OPEN`). Prints the names in
@@ -18,11 +18,11 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
-from context_node.formats import acceptance
-from context_node.formats.acceptance import read_name
 from context_node.state.shard.commands import Defaults
+from context_windows.models import catalog
+from context_windows.models.names import read_name
 
-TABLE = Path(acceptance.__file__).parent / "models.toml"
+TABLE = Path(catalog.__file__).parent / "models.toml"
 MEMBER = "litellm/model_prices_and_context_window_backup.json"
 
 MAKERS = {
@@ -284,7 +284,7 @@ TOKENIZERS = {
     **dict.fromkeys(["qwen*", "qwq*"], "qwen"),
     **dict.fromkeys(["qwen3.[5-9]*", "qwen[4-9]*"], "qwen3.5"),
 }
-"""Names in context_node.tokens. The longest pattern counts."""
+"""Names in context_windows.tokens. The longest pattern counts."""
 
 
 def listed(table: dict[str, dict[str, Any]]) -> dict[str, tuple[int, int]]:
@@ -325,7 +325,7 @@ def media(table: dict[str, dict[str, Any]]) -> dict[str, list[str]]:
             kinds |= MEDIA_FLAGS.keys() & stated
     more = {}
     for name, kinds in sorted(found.items()):
-        known = acceptance.media_of(name, patterns)
+        known = catalog.media_of(name, patterns)
         if known is None or not kinds <= known:
             more[name] = sorted(kinds.union(known or ()))
     return more | {pattern: kinds for pattern, kinds in patterns.items() if pattern not in more}
@@ -337,7 +337,7 @@ def smaller_at_hosts(
     """The sizes of the names whose budget would be too large without a line of their own."""
     found = {}
     for name, size in sorted(listed(table).items()):
-        budget = acceptance.find_model(name, ours).budget_tokens or Defaults().token_budget
+        budget = catalog.find_model(name, ours).budget_tokens or Defaults().token_budget
         if budget > size[0]:
             print(f"{name}: {size[0]:,} tokens, not {budget:,}")
             found[name.lower()] = size
@@ -353,7 +353,7 @@ def lines(table: dict[str, dict[str, Any]], version: str) -> list[str]:
     for source, patterns in RULES.items():
         made.append(f"# {source}")
         made += [f'"{pattern}" = {json.dumps(rules)}' for pattern, rules in patterns.items()]
-    made += ["", "[tokenizers] # in context_node.tokens; the longest pattern counts"]
+    made += ["", "[tokenizers] # in context_windows.tokens; the longest pattern counts"]
     made += [f'"{pattern}" = "{name}"' for pattern, name in TOKENIZERS.items()]
     made += ["", "[open] # weights, also with the rule `template`; the longest pattern counts"]
     for patterns_text, (tokens, *rules) in OPEN.items():

@@ -1,4 +1,4 @@
-"""Packs the vocabularies of published tokenizers into node/context_node/tokens/ranks/.
+"""Packs the vocabularies of published tokenizers into windows/context_windows/tokens/ranks/.
 
 Downloads nothing. Give it packages or `.tiktoken` files; docs/design/formats.md has the reasons:
 
@@ -24,7 +24,7 @@ from pathlib import Path
 
 import zstandard
 
-from context_node.tokens import vocabularies
+from context_windows.tokens import vocabularies
 
 RANKS = Path(vocabularies.__file__).parent / "ranks"
 BYTES_MIN, BYTES_MAX = 500_000, 40_000_000

@@ -19,7 +19,7 @@ td,th{border-top:1px solid var(--line);padding:.25rem .5rem;text-align:left;
 """
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = ROOT / "node/context_node/http/runbook.html"
+PAGE = ROOT / "node/context_node/http/pages/runbook.html"
 SOURCE = ROOT / "docs/operating/troubleshooting.md"
 
 LINK_TO_ANOTHER_PAGE = re.compile(r"\[([^\]]*)\]\([^)#][^)]*\)")

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from context_node.tokens import DEFAULT_TOKENIZER
-from context_node.tokens.counting import short_counter
+from context_windows.tokens import DEFAULT_TOKENIZER
+from context_windows.tokens.counting import short_counter
 from locomo import Question
 from processes import node_server
 

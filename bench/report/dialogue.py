@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from context_node import formats, tokens
-from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_windows import formats, tokens
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
 Message = dict[str, Any]
 

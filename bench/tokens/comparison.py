@@ -15,8 +15,8 @@ import sys
 import tomllib
 from pathlib import Path
 
-from context_node import tokens
-from context_node.formats.acceptance import model_named
+from context_windows import tokens
+from context_windows.models.catalog import model_named
 
 ROOT = Path(__file__).resolve().parents[2]
 TEXTS = ROOT / "tests/tokens/texts.toml"

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from context_node import tokens
-from context_node.formats.acceptance import model_named
-from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_windows import tokens
+from context_windows.models.catalog import model_named
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
 Json = dict[str, Any]
 

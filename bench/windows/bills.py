@@ -13,15 +13,15 @@ from typing import Any
 
 import msgspec
 
-from context_node import formats
-from context_node.formats.acceptance import model_named
-from context_node.formats.usage import input_tokens, is_summed
-from context_node.messages.outputs import contents
-from context_node.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
-from context_node.service.preparation import preamble_sizes, prepare_all
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.commands import AppendMessages, Defaults
-from context_node.state.window.preambles import Preamble
+from context_windows import formats
+from context_windows.formats.usage import input_tokens, is_summed
+from context_windows.messages.outputs import contents
+from context_windows.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
+from context_windows.models.catalog import model_named
+from context_windows.preparation.costs import preamble_sizes, prepare_all
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.preambles import Preamble
 from recordings import Exchange, Json
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard

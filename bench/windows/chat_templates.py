@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import jinja2
 from jinja2.sandbox import SandboxedEnvironment
 
-from context_node import tokens
+from context_windows import tokens
 
 Json = dict[str, Any]
 

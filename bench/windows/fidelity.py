@@ -23,12 +23,13 @@ import msgspec
 
 from bills import print_bills
 from context_node.base.config.settings import HttpLimits
-from context_node.formats import FORMATS
 from context_node.http.schema.parsing import read_message
-from context_node.service.preparation import prepare_all
-from context_node.state.api.errors import ApiError, TooLarge
+from context_node.state.api.errors import TooLarge
 from context_node.state.api.results import ErrorResult
 from context_node.state.shard.commands import AppendMessages, Defaults
+from context_windows.errors import ApiError
+from context_windows.formats import FORMATS
+from context_windows.preparation.costs import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES

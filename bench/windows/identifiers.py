@@ -24,11 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 from coding_runs import read_runs
 from context_node.base.config.settings import HttpLimits
 from context_node.http.schema.parsing import read_message
-from context_node.messages.compression import Compression
-from context_node.messages.parts import saved_tokens
-from context_node.service.preparation import prepare_all
 from context_node.state.apply.machine import Machine
-from context_node.state.compaction.plan import Strategy
 from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
@@ -36,9 +32,13 @@ from context_node.state.shard.commands import (
     PutConfig,
     Rules,
 )
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.items import Item
-from context_node.tokens import DEFAULT_TOKENIZER, count_text
+from context_windows.compaction.plan import Strategy
+from context_windows.messages.compression import Compression
+from context_windows.messages.parts import saved_tokens
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.tokens import DEFAULT_TOKENIZER, count_text
+from context_windows.window.items import Item
 from support.formats.datasets import read_conversations, tau_bench
 
 Message = dict[str, Any]

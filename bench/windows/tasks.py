@@ -14,8 +14,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from context_node.service.preparation import prepare_all
-from context_node.state.api.requests import NewMessage
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import (
     AppendMessages,
@@ -24,9 +22,11 @@ from context_node.state.shard.commands import (
     PutConfig,
     Rules,
 )
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.items import LIVE, Item
-from context_node.tokens import DEFAULT_TOKENIZER
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.tokens import DEFAULT_TOKENIZER
+from context_windows.window.items import LIVE, Item
 
 Json = dict[str, Any]
 

@@ -16,12 +16,12 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from context_node.state.api.requests import NewMessage
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import AppendMessages, Defaults, PutConfig, Rules
-from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.state.window.items import LIVE
-from context_node.tokens import count_parts
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
+from context_windows.tokens import count_parts
+from context_windows.window.items import LIVE
 
 WIDTH, MARGIN = 830, 24
 TOP, COLUMN_HEIGHT = 76, 384

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from context_node import formats
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.http.app import all_routes
 from context_node.jobs.backup.destination import open_destination
 from context_node.service.transfer import backups
+from context_windows import formats
 from support.api.http_api import Api
 from support.archive.archive_calls import rows_with
 from support.archive.archived_nodes import ARCHIVE, archived_node, archiving

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FORMATS
+from context_windows.formats import FORMATS
 from formats.conversations import conversations
 from support.api.cluster_calls import call
 from support.archive.archive_calls import metric

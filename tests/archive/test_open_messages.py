@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from context_node.state.api.requests import Append, NewMessage
+from context_node.state.api.requests import Append
 from context_node.state.shard.open_messages import OPEN_MS
+from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import append
 from support.archive.archive_calls import query
 from support.archive.archived_nodes import archived_node

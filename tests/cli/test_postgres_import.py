@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import as_it_came
+from context_windows.formats import as_it_came
 from support.api.cluster_calls import send
 from support.archive.postgres import postgres_server, programs
 from support.formats.datasets import ROOT, SAMPLE, read_conversations

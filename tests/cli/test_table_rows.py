@@ -13,8 +13,8 @@ from context_node.cli.conversations.files import (
     parse_entry,
     parse_record,
 )
-from context_node.formats import FORMATS, read, write_window
 from context_node.server.exits import CannotStart
+from context_windows.formats import FORMATS, read, write_window
 
 SDK_MESSAGES = json.loads((Path(__file__).parents[1] / "formats/sdk_messages.json").read_text())
 NOON = "2024-05-01T12:00:00.000Z"

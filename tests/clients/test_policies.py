@@ -17,9 +17,9 @@ from typing import (
 import msgspec
 import pytest
 
-from context_node.state.api.errors import InvalidPolicy
-from context_node.state.compaction import strategies
-from context_node.state.compaction.compactors import COMPACTORS
+from context_windows.compaction import strategies
+from context_windows.compaction.compactors import COMPACTORS
+from context_windows.errors import InvalidPolicy
 from contextstore.policies import Policy
 from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 import pytest
 
 from context_node.state.api.results import Appended
-from context_node.state.window import window
-from context_node.state.window.items import Item
-from context_node.state.window.units import Links, link
+from context_windows.window import window
+from context_windows.window.items import Item
+from context_windows.window.units import Links, link
 from support.contexts.window_messages import (
     Message,
     assistant,

@@ -5,8 +5,6 @@ from typing import get_args
 import msgspec
 import pytest
 
-from context_node.messages.parts import CALL, TEXT, PartInfo
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
@@ -71,11 +69,13 @@ from context_node.state.shard.loads import (
     LoadRows,
     RowBatch,
 )
-from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
-from context_node.state.window.items import Info, info_decoder, info_encoder
-from context_node.state.window.preambles import Sizes
+from context_windows.messages.parts import CALL, TEXT, PartInfo
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
+from context_windows.window.items import Info, info_decoder, info_encoder
+from context_windows.window.preambles import Sizes
 
 PREPARED = PreparedMessage(
     "user", b'"role":"user"', 9, (PartInfo(TEXT, "text", 5),), b"d" * 16, "m", True, 8, True

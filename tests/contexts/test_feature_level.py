@@ -3,7 +3,6 @@ understands it, and it never falls."""
 
 import pytest
 
-from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.cluster_state import (
     ClusterState,
     MarkNode,
@@ -18,6 +17,7 @@ from context_node.state.shard.commands import (
     Rules,
     command_revision,
 )
+from context_windows.errors import Unprocessable
 
 
 def registered(*revisions: int) -> ClusterState:

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from context_node.state.compaction.fitting import Fitting
-from context_node.state.compaction.plan import Plan, Strategy
 from context_node.state.render import render_window, window_metadata
-from context_node.state.window.window import Window
+from context_windows.compaction.fitting import Fitting
+from context_windows.compaction.plan import Plan, Strategy
+from context_windows.window.window import Window
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, call, result, system, user
 from support.disks.stored_shard import StoredShard

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
 from context_node.service.preparation import _recount
 from context_node.state.api.errors import VersionGone
-from context_node.state.compaction.explanations import Explanation
 from context_node.state.shard.commands import PutConfig
 from context_node.state.shard.context import Context
-from context_node.state.window.identifiers import find_identifiers
+from context_windows import tokens
+from context_windows.compaction.explanations import Explanation
+from context_windows.window.identifiers import find_identifiers
 from contextstore.core.messages import is_list
 from formats.replays.chat import Chat, Policy
 from support.contexts.random_commands import Step, perform, random_step

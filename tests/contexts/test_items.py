@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
-from context_node.messages.parts import (
+from context_windows import tokens
+from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     COSTLY_SEQ,
@@ -25,8 +25,8 @@ from context_node.messages.parts import (
     part_kind,
     shown_part,
 )
-from context_node.messages.shapes import FormatError
-from context_node.state.window.items import (
+from context_windows.messages.shapes import FormatError
+from context_windows.window.items import (
     MARKER_TOKENS,
     MESSAGE_OVERHEAD_TOKENS,
     PLACEHOLDER_TOKENS,

@@ -14,7 +14,7 @@ from context_node.state.shard.commands import (
     Tombstone,
 )
 from context_node.state.shard.context import ContextMeta
-from context_node.state.window.items import LIVE, SUMMARY
+from context_windows.window.items import LIVE, SUMMARY
 from support.contexts.window_messages import RULES, Message, assistant, prepare_messages, user
 from support.disks.stored_shard import StoredShard, error
 

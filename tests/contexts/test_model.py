@@ -13,7 +13,6 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from context_node.messages.parts import PartInfo
 from context_node.state.api.results import (
     Appended,
     CommandResult,
@@ -22,7 +21,6 @@ from context_node.state.api.results import (
     Put,
     Rewritten,
 )
-from context_node.state.compaction.limits import Limits
 from context_node.state.shard.branches import seqs_in
 from context_node.state.shard.commands import (
     Defaults,
@@ -31,7 +29,9 @@ from context_node.state.shard.commands import (
     Purge,
     Tombstone,
 )
-from context_node.state.window.items import LIVE, MARKER, SUMMARY, Item
+from context_windows.compaction.limits import Limits
+from context_windows.messages.parts import PartInfo
+from context_windows.window.items import LIVE, MARKER, SUMMARY, Item
 from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read

@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
-from context_node.service.preparation import _recount, prepare_all
-from context_node.state.api.requests import NewMessage
-from context_node.state.compaction.explanations import Explanation
+from context_node.service.preparation import _recount
 from context_node.state.shard.commands import AppendMessages, PutConfig
-from context_node.state.window.notes import (
+from context_windows import tokens
+from context_windows.compaction.explanations import Explanation
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.notes import (
     SENTENCES_MAX,
     TEXT_CHARS_MAX,
     find_sentences,

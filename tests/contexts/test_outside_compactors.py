@@ -3,15 +3,15 @@
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 
-from context_node.state.api.errors import InvalidPolicy
 from context_node.state.api.results import Begun, CommandResult, Done, ErrorResult, Rewritten
-from context_node.state.compaction.compactors import GIVE_UP_FAILURES, HOUR_MS, LATE, Run
-from context_node.state.compaction.selection import Choice, choose_range
-from context_node.state.compaction.strategies import parse_strategy
 from context_node.state.shard.commands import BeginRun, FailRun
 from context_node.state.shard.context import Context
-from context_node.state.window.items import LIST
-from context_node.state.window.units import analyse
+from context_windows.compaction.compactors import GIVE_UP_FAILURES, HOUR_MS, LATE, Run
+from context_windows.compaction.selection import Choice, choose_range
+from context_windows.compaction.strategies import parse_strategy
+from context_windows.errors import InvalidPolicy
+from context_windows.window.items import LIST
+from context_windows.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import (
     RULES,

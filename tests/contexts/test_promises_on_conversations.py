@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.formats import FORMATS, write_history
+from context_windows.formats import FORMATS, write_history
 from formats.conversations import conversations as generated
 from formats.replays.chat import Chat, prepare_messages
 from formats.replays.real import BUDGETS, POLICIES

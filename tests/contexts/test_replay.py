@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from context_node.state.compaction.compactors import Webhook
-from context_node.state.compaction.fitting import Replay, Stopped
-from context_node.state.compaction.plan import Plan, Strategy
-from context_node.state.window.items import SUMMARY
+from context_windows.compaction.compactors import Webhook
+from context_windows.compaction.fitting import Replay, Stopped
+from context_windows.compaction.plan import Plan, Strategy
+from context_windows.window.items import SUMMARY
 from support.contexts.window_messages import Message, assistant, user
 from support.disks.stored_shard import StoredShard
 

@@ -15,7 +15,7 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import ContextMeta, read_record
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.loads import LoadRows
-from context_node.state.window.extents import Edited
+from context_windows.window.extents import Edited
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import (
     RULES,

@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
-from context_node.messages.cuts import all_cuts, cut_part
-from context_node.service.preparation import _recount, prepare_all
-from context_node.state.api.errors import InvalidPolicy
-from context_node.state.api.requests import NewMessage
-from context_node.state.compaction.strategies import parse_strategy
+from context_node.service.preparation import _recount
+from context_windows import tokens
+from context_windows.compaction.strategies import parse_strategy
+from context_windows.errors import InvalidPolicy
+from context_windows.messages.cuts import all_cuts, cut_part
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.new_messages import NewMessage
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_rules import check_window

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from context_node.messages.parts import PLACEHOLDER_TEXT
-from context_node.state.compaction.strategies import STRATEGY_NAMES
-from context_node.state.window.items import PLACEHOLDER_TOKENS
+from context_windows.compaction.strategies import STRATEGY_NAMES
+from context_windows.messages.parts import PLACEHOLDER_TEXT
+from context_windows.window.items import PLACEHOLDER_TOKENS
 from support.contexts.window_messages import (
     Message,
     assistant,

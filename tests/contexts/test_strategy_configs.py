@@ -8,8 +8,8 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from context_node.state.api.errors import InvalidPolicy
-from context_node.state.compaction.strategies import STRATEGY_NAMES, parse_strategy
+from context_windows.compaction.strategies import STRATEGY_NAMES, parse_strategy
+from context_windows.errors import InvalidPolicy
 
 
 def test_a_policy_resource_can_name_every_strategy() -> None:

@@ -19,7 +19,7 @@ from context_node.state.shard.commands import (
     UseArchive,
 )
 from context_node.state.shard.context import Context, ContextMeta, archived_upto
-from context_node.state.window.items import LIVE
+from context_windows.window.items import LIVE
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, call, result, system, user
 from support.disks.stored_shard import StoredShard

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from context_node.jobs.backup import file_contents
 from context_node.jobs.backup.destination import Destination, open_destination
-from context_node.service.files import files as file_operations
 from context_node.service.files.upkeep import object_name
 from context_node.state.api.errors import Unavailable
 from support.backups.backed_up_nodes import back_up, in_memory
@@ -66,7 +66,7 @@ async def test_the_life_of_files_in_a_bucket(
     assert await readable(node.service, "b", photo) == [photo]
 
     minio.kill()
-    monkeypatch.setattr(file_operations, "READ_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(file_contents, "READ_TIMEOUT_S", 0.1)
     await attach(node, "b", early)
     assert await readable(node.service, "b", early) == [early]
     with pytest.raises(Unavailable, match="object storage"):

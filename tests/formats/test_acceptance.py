@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import write_window
-from context_node.formats.acceptance import model_named, plain_name
-from context_node.messages.rewrites import Rewrite
+from context_windows.formats import write_window
+from context_windows.messages.rewrites import Rewrite
+from context_windows.models.catalog import model_named
+from context_windows.models.names import plain_name
 from support.formats.stored_messages import stored
 
 PROVIDERS = ("openai", "openai-responses", "anthropic", "gemini", "ai-sdk-model", "langchain")

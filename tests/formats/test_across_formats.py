@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FORMATS, write_window
-from context_node.messages.parts import MEDIA, describe_part, to_pieces
+from context_windows.formats import FORMATS, write_window
+from context_windows.messages.parts import MEDIA, describe_part, to_pieces
 from support.formats.stored_messages import stored
 
 Message = dict[str, Any]

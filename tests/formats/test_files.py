@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FORMATS, ProviderWindow, write_window
-from context_node.messages.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
-from context_node.messages.media import parse_media, text_in
+from context_windows.formats import FORMATS, ProviderWindow, write_window
+from context_windows.messages.file_stubs import BEGINNING_CHARS, KEY_CHARS, Measures, Spelling, Stub
+from context_windows.messages.media import parse_media, text_in
 from support.formats.stored_messages import stored
 
 TABLE = b64encode(b"city,degrees\nOslo,4").decode()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import (
+from context_windows.formats import (
     FORMATS,
     FormatError,
     read,

@@ -9,9 +9,9 @@ from typing import Any
 import pypdf
 import pytest
 
-from context_node.formats import FORMATS, ProviderWindow, write_history, write_window
-from context_node.messages.rewrites import Rewrite
-from context_node.tokens.media import measure
+from context_windows.formats import FORMATS, ProviderWindow, write_history, write_window
+from context_windows.messages.rewrites import Rewrite
+from context_windows.tokens.media import measure
 from formats.validators import Submission, validate_all
 from support.formats.stored_messages import stored
 

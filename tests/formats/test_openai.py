@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FormatError, read, write_history, write_window
+from context_windows.formats import FormatError, read, write_history, write_window
 from support.formats.stored_messages import stored
 
 CALL = {

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from context_node import formats, tokens
-from context_node.messages.outputs import split_media
+from context_windows import formats, tokens
+from context_windows.messages.outputs import split_media
 from support.media import b64, mp3, pdf, png
 
 IMAGE = png(1024, 1024, padding=30_000)

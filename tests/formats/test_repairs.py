@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import ProviderWindow, write_window
+from context_windows.formats import ProviderWindow, write_window
 from formats.replays.chat import Chat, Policy
 from support.contexts.rendered_windows import window_as
 from support.formats.stored_messages import stored

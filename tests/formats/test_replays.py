@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from context_node.formats.acceptance import plain_name
+from context_windows.models.names import plain_name
 from formats.replays import ValidationRun, read_made_up
 from formats.replays.shrinking import shrunk
 from formats.replays.talks import made_up, replayed
@@ -76,7 +76,7 @@ def by_rules(windows: list[Submission]) -> list[list[str]]:
 
 
 def test_every_family_of_models_has_windows() -> None:
-    table = resources.files("context_node.formats").joinpath("models.toml").read_text("utf-8")
+    table = resources.files("context_windows.models").joinpath("models.toml").read_text("utf-8")
     names = [plain_name(name) for models in MODELS.values() for name in models if name]
 
     rules = tomllib.loads(table)["rules"]

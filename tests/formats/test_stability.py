@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.formats import FORMATS, write_window
+from context_windows.formats import FORMATS, write_window
 
 LISTS = {"openai-responses": "input", "gemini": "contents"}
 MODELS = {"openai": "mistral-large", "anthropic": "claude-opus-4-5", "gemini": "gemini-3.8-flash"}

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node.formats import write_window
+from context_windows.formats import write_window
 from formats.replays.chat import Chat, Policy
 from formats.test_stability import conversations
 from support.contexts.rendered_windows import window_as

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from context_node import formats, tokens
-from context_node.formats import ProviderWindow
-from context_node.formats.preamble import check_tools, definitions
-from context_node.messages.shapes import FormatError
+from context_windows import formats, tokens
+from context_windows.formats import ProviderWindow
+from context_windows.formats.preamble import check_tools, definitions
+from context_windows.messages.shapes import FormatError
 from formats import validators
 
 QUESTION = {"seq": 1, "role": "user", "parts": [{"type": "text", "text": "Hi"}], "metadata": {}}

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from context_node.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
-from context_node.formats.intake import Intake
-from context_node.messages.parts import CALL, to_pieces
-from context_node.messages.rewrites import Rewrite
+from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
+from context_windows.formats.intake import Intake
+from context_windows.messages.parts import CALL, to_pieces
+from context_windows.messages.rewrites import Rewrite
 from formats.conversations import conversations
 from formats.replays.targets import MODELS
 from support.formats.stored_messages import stored

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from context_node import formats
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints
+from context_windows import formats
 from support.contexts.rendered_windows import patched
 from support.nodes.in_process import Served, served
 

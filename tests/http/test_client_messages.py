@@ -5,11 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node import formats
 from context_node.base.config.settings import HttpLimits
-from context_node.http.schema.bodies import MessageBody
-from context_node.http.schema.parsing import new_message, parse_message, read_message, text_message
-from context_node.state.api.errors import InvalidRequest
+from context_node.http.schema.parsing import new_message, read_message
+from context_windows import formats
+from context_windows.errors import InvalidRequest
+from context_windows.preparation.new_messages import MessageBody, parse_message, text_message
 from support.nodes.in_process import http_api
 
 CALL = {"id": "a", "type": "function", "function": {"name": "f", "arguments": '{"q":"x"}'}}

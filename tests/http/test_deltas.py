@@ -13,20 +13,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node import tokens
 from context_node.base.config.settings import HttpLimits
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.local_history import hot_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.cuts import all_cuts
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
 from context_node.service.appends import deltas
 from context_node.service.appends.deltas import Deltas
 from context_node.state.shard.commands import encode_command
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
-from context_node.state.window.items import info_decoder
-from context_node.state.window.window import Window
+from context_windows import tokens
+from context_windows.messages.cuts import all_cuts
+from context_windows.window.items import info_decoder
+from context_windows.window.window import Window
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from contextstore.core.following import Lines
 from support.api.http_api import Api, Response, appended
@@ -208,7 +208,7 @@ async def test_a_delta_costs_what_is_new(tmp_path: Path, monkeypatch: pytest.Mon
 
         monkeypatch.setattr(Replica, "propose", measured)
         monkeypatch.delattr(Window, "items")
-        monkeypatch.delattr("context_node.service.preparation.all_cuts")
+        monkeypatch.delattr("context_windows.preparation.costs.all_cuts")
         for _ in range(20):
             response = await grow(api, version, " so on")
             assert response.status == 201

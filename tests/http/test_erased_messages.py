@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from context_node import formats
+from context_windows import formats
 from support.api.http_api import Api
 from support.nodes.in_process import http_api
 

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.formats import FORMATS
 from context_node.http.schema import responses
+from context_windows.formats import FORMATS
 from support.nodes.in_process import node_api
 
 WINDOW = "/v1/contexts/c1/context"

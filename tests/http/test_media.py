@@ -11,15 +11,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node import formats
 from context_node.base.config.settings import HttpLimits
 from context_node.http.handlers import media
-from context_node.messages.file_stubs import SIGN
-from context_node.service.preparation import prepare_all
 from context_node.service.windows import window_reads
-from context_node.state.api.requests import NewMessage
-from context_node.state.window import items
-from context_node.tokens.media import measure
+from context_windows import formats
+from context_windows.messages.file_stubs import SIGN
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.tokens.media import measure
+from context_windows.window import items
 from support.api.http_api import Api, Response
 from support.media import b64, mp3, pdf, png
 from support.nodes.in_process import node_api

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
-from context_node.formats.acceptance import model_named
-from context_node.tokens.rates import find_rates
+from context_windows import tokens
+from context_windows.models.catalog import model_named
+from context_windows.tokens.rates import find_rates
 from support.api.http_api import Api
 from support.media import wav
 from support.nodes.in_process import node_api

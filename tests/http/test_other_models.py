@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
 from context_node.service.preparation import defaults_for
 from context_node.state.shard.commands import Defaults
+from context_windows import tokens
 from support.api.http_api import Api
 from support.nodes.in_process import node_api
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from context_node import tokens
 from context_node.service import policies
+from context_windows import tokens
 from support.api.http_api import Api, appended
 from support.nodes.in_process import node_api
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from context_node import formats, tokens
 from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.service.history import HistoryReader
 from context_node.service.search.searcher import Searcher
 from context_node.state.api.errors import ArchiveUnavailable
+from context_windows import formats, tokens
 from support.api.http_api import Api
 from support.contexts.recalls import blocks
 from support.contexts.window_rules import check_window

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.formats.usage import read_counts
-from context_node.state.api.usage import MODELS_MAX, Sums, TokenUsage, add_usage
+from context_node.state.api.usage import MODELS_MAX, Sums, add_usage
+from context_windows.formats.usage import TokenUsage, read_counts
 from contextstore.core.messages import extract_messages
 from support.nodes.in_process import node_api
 

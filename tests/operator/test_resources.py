@@ -14,7 +14,6 @@ import yaml
 
 from context_node.base.config.settings import SPECS, ClusterOptions, Settings
 from context_node.server.process import client_url
-from context_node.state.compaction.strategies import parse_strategy
 from context_operator.planning.observed import Desired, Observed
 from context_operator.planning.shortfall import QUORUM_RUNBOOK
 from context_operator.planning.status import build_status
@@ -36,6 +35,7 @@ from context_operator.resources.spec import (
     parse_policy,
 )
 from context_operator.watches import build_registry
+from context_windows.compaction.strategies import parse_strategy
 from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
 
@@ -614,7 +614,7 @@ def test_the_chart_can_be_linted_and_rendered() -> None:
 
 
 def test_every_alert_leads_to_a_section_of_the_runbook_that_the_nodes_serve() -> None:
-    page = (ROOT / "node/context_node/http/runbook.html").read_text("utf-8")
+    page = (ROOT / "node/context_node/http/pages/runbook.html").read_text("utf-8")
     assert page == tool("runbook_page").page(), "run `make generate`"
     rules = monitors.rules(cluster())["spec"]["groups"][0]["rules"]
     named = [rule["annotations"]["runbook_url"] for rule in rules if "alert" in rule]

@@ -17,7 +17,7 @@ from context_node.state.api.errors import Overloaded, Unavailable
 from context_node.state.apply import erasures
 from context_node.state.shard.audit import NO_ACTOR
 from context_node.state.shard.commands import EraseMessage, Rules
-from context_node.tokens.counting import CACHE
+from context_windows.tokens.counting import CACHE
 from contextstore import AsyncStore
 from support.api.service_calls import append, history
 from support.nodes.in_process import BY_HAND, served

@@ -5,7 +5,7 @@ import re
 import tomllib
 from pathlib import Path
 
-from context_node.tokens.vocabularies import VOCABULARIES
+from context_windows.tokens.vocabularies import VOCABULARIES
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -19,9 +19,9 @@ BUILD_CRATES = {
 """Crates that are not linked: `cargo tree --target all -e normal,no-proc-macro` omits them."""
 
 
-def named_in(section: str) -> set[str]:
+def named_in(section: str, notice: str = "NOTICE") -> set[str]:
     """The names in lines such as `- a, b: MIT.` in a section of NOTICE."""
-    text = (ROOT / "NOTICE").read_text("utf-8").split(f"\n## {section}\n")[1].split("\n## ")[0]
+    text = (ROOT / notice).read_text("utf-8").split(f"\n## {section}\n")[1].split("\n## ")[0]
     return {name for names in re.findall(r"^- (.+?): ", text, re.M) for name in names.split(", ")}
 
 
@@ -38,10 +38,10 @@ def test_the_notice_names_each_crate_npm_package_and_vocabulary() -> None:
 
     assert crates - BUILD_CRATES <= named_in("Rust crates")
     assert bundled <= named_in("Web pages")
-    assert set(VOCABULARIES) == named_in("Vocabularies")
+    assert set(VOCABULARIES) == named_in("Vocabularies", "windows/NOTICE")
 
 
-def test_each_client_has_a_copy_of_the_licence() -> None:
-    for client in ("python", "typescript"):
-        copy = ROOT / "clients" / client / "LICENSE"
+def test_each_package_has_a_copy_of_the_licence() -> None:
+    for package in ("clients/python", "clients/typescript", "windows"):
+        copy = ROOT / package / "LICENSE"
         assert copy.read_bytes() == (ROOT / "LICENSE").read_bytes()

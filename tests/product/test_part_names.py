@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from context_node.messages import binary, media, parts
+from context_windows.messages import binary, media, parts
 
-NODE = Path(__file__).resolve().parents[2] / "node/context_node"
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = (ROOT / "node/context_node", ROOT / "windows/context_windows")
 OWNERS = ("messages", "formats")
 WITH_SCHEMAS = ("formats/preamble.py", "formats/repairs.py")
 """These also have the names of JSON Schema."""
-FILES = {str(file.relative_to(NODE)): file for file in NODE.rglob("*.py")}
+FILES = {str(file.relative_to(top)): file for top in PACKAGES for file in top.rglob("*.py")}
 
 TYPES = {*parts.PART_TYPES, media.GENERATED_IMAGE} - {"text"}
 """The store writes text parts itself."""

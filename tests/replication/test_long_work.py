@@ -13,8 +13,8 @@ from context_node.cluster.replication.maintenance.context_cache import context_b
 from context_node.state.apply import rewrites
 from context_node.state.shard.commands import Compare
 from context_node.state.shard.context import LONG_BYTES, LONG_ITEMS
-from context_node.state.window import extents
 from context_node.storage.databases import prepared_rows
+from context_windows.window import extents
 from support.api.service_calls import append
 from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, served

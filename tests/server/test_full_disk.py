@@ -15,8 +15,8 @@ from context_node.base.config.settings import MaintenanceLimits
 from context_node.server import health
 from context_node.state.api.errors import OutcomeUnknown, Unavailable, accepted
 from context_node.state.shard.commands import AppendMessages, Defaults, Rules
-from context_node.state.shard.prepared_messages import prepare_message
 from context_node.storage.disk import SMALL_RESERVE_BYTES
+from context_windows.preparation.prepared_messages import prepare_message
 from support.api.service_calls import append, list_ids, message
 from support.disks.measured_disks import FilledDisk, watched
 from support.disks.small_disk import mounted, small_disk

@@ -16,8 +16,8 @@ from context_node.server.options import (
     vocabulary_bytes_max,
 )
 from context_node.state.api.requests import ReadWindow
-from context_node.tokens.cache import BUILD_PERCENT
-from context_node.tokens.vocabularies import VOCABULARIES
+from context_windows.tokens.cache import BUILD_PERCENT
+from context_windows.tokens.vocabularies import VOCABULARIES
 from support.api.service_calls import append
 from support.machine.waiting import until
 from support.nodes.in_process import life, run

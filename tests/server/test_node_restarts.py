@@ -19,7 +19,6 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import (
     Append,
     Compact,
-    NewMessage,
     PatchMetadata,
     PolicyChoice,
     PutContext,
@@ -27,6 +26,7 @@ from context_node.state.api.requests import (
     ReadWindow,
 )
 from context_node.state.shard.commands import PutPolicyCommand
+from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import append, everything, history, list_ids, message, message_texts
 from support.nodes.in_process import BY_HAND, EAGER, life, run
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from context_node import tokens
 from context_node.base.config.settings import TOKENIZERS, ClusterOptions, HttpLimits, Settings
 from context_node.cluster.nodes.endpoint import leader_wait_s
 from context_node.server.options import NodeOptions, node_options
+from context_windows import tokens
 
 
 @pytest.mark.parametrize(

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 import toon_format
 
-from context_node import tokens
-from context_node.formats import FORMATS, write_history
-from context_node.messages.compression import Compression, compressed
 from context_node.service.preparation import _recount
-from context_node.state.compaction.explanations import Explanation
 from context_node.state.shard.commands import PutConfig
-from context_node.tokens import count_parts
+from context_windows import tokens
+from context_windows.compaction.explanations import Explanation
+from context_windows.formats import FORMATS, write_history
+from context_windows.messages.compression import Compression, compressed
+from context_windows.tokens import count_parts
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.window_messages import RULES
 from support.disks.switched_shard import switch

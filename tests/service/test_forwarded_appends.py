@@ -12,8 +12,9 @@ import pytest
 from context_node.cluster.replication.pending import outcome_unknown
 from context_node.control.placement.shard_ids import shard_for
 from context_node.state.api.errors import ContextNotFound, OutcomeUnknown
-from context_node.state.api.requests import Append, NewMessage, PutContext
+from context_node.state.api.requests import Append, PutContext
 from context_node.state.api.results import CommandResult
+from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS, NodeLife, run

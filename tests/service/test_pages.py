@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from context_node.cluster.replication import local_history
 from context_node.service import history
 from context_node.service.lookups import find_context
 from context_node.service.reads import reads
@@ -100,7 +101,7 @@ def test_s2_a_long_page_reads_a_bounded_number_of_rows_at_once(
 ) -> None:
     """A page that ends early because of its size does not read all requested rows first."""
     monkeypatch.setattr(reads, "PAGE_BYTES_MAX", 3_000)
-    monkeypatch.setattr(history, "ROWS_PER_QUERY", 10)
+    monkeypatch.setattr(local_history, "ROWS_PER_QUERY", 10)
     limits: list[int] = []
 
     async def check() -> None:

@@ -6,10 +6,11 @@ import threading
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_node import tokens
-from context_node.messages.cuts import all_cuts
-from context_node.service.preparation import MessagePreparer, _cut_sizes, are_long, prepare_all
-from context_node.state.api.requests import NewMessage
+from context_node.service.preparation import MessagePreparer, are_long
+from context_windows import tokens
+from context_windows.messages.cuts import all_cuts
+from context_windows.preparation.costs import _cut_sizes, prepare_all
+from context_windows.preparation.new_messages import NewMessage
 from support.machine.effort import examples
 from support.machine.tokenizers import preload
 

@@ -13,7 +13,6 @@ from urllib.parse import urlencode
 
 import pytest
 
-from context_node import formats
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.preparation import MessagePreparer
 from context_node.service.service import Service
@@ -21,6 +20,7 @@ from context_node.service.windows import rendering, window_reads
 from context_node.service.windows.window_reads import fitted_to_model, may_exceed
 from context_node.state.render import render_window
 from context_node.state.shard.commands import Rules
+from context_windows import formats
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
 from support.api.http_api import Api, Response

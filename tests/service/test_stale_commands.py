@@ -13,7 +13,7 @@ from context_node.service.routing import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
 from context_node.state.api.errors import Stale, Unavailable
 from context_node.state.api.requests import Compact, PutContext, ReadWindow
-from context_node.tokens import count_parts
+from context_windows.tokens import count_parts
 from support.api.service_calls import append, message
 from support.nodes.in_process import life, run
 

@@ -10,8 +10,9 @@ import pytest
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, NOTICES_MAX, Subscription
 from context_node.state.api.errors import CursorAhead, Unavailable
-from context_node.state.api.requests import Append, Compact, NewMessage, PutContext
+from context_node.state.api.requests import Append, Compact, PutContext
 from context_node.state.api.views import Frame
+from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import append, message
 from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, EAGER, life, run

@@ -15,7 +15,7 @@ from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
 from context_node.state.api.requests import Append, PutContext, ReadWindow
-from context_node.tokens.cache import VocabularyCache
+from context_windows.tokens.cache import VocabularyCache
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import NodeLife, life, run

@@ -18,10 +18,10 @@ from context_node.state.shard.changes import LoadedBatch
 from context_node.state.shard.context import read_record
 from context_node.state.shard.index_terms import index_terms
 from context_node.state.shard.loads import RowBatch
-from context_node.state.window.preambles import NO_PREAMBLE
 from context_node.storage.databases.packing import pack
 from context_node.storage.databases.rows import StateChanges, context_row, machine_record
 from context_node.storage.databases.state_store import StateStore
+from context_windows.window.preambles import NO_PREAMBLE
 from support.api.service_calls import append
 from support.machine.effort import EFFORT
 from support.nodes.in_process import BY_HAND, NodeLife, life, run

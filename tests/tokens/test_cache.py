@@ -5,11 +5,11 @@ import weakref
 
 import pytest
 
-from context_node import tokens
 from context_node.base.config.settings import MIB
 from context_node.state.api.errors import Overloaded
-from context_node.tokens import cache, counting
-from context_node.tokens.cache import IDLE_S, VocabularyCache
+from context_windows import tokens
+from context_windows.tokens import cache, counting
+from context_windows.tokens.cache import IDLE_S, VocabularyCache
 
 
 class Clock:

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from context_node.tokens import (
+from context_windows.tokens import (
     THREAD_CHARS_MIN,
     UnknownTokenizer,
     count_outputs,
@@ -16,8 +16,8 @@ from context_node.tokens import (
     distribute,
     needs_thread,
 )
-from context_node.tokens.counting import SLICE_CHARS_MAX, encoding
-from context_node.tokens.vocabularies import VOCABULARIES
+from context_windows.tokens.counting import SLICE_CHARS_MAX, encoding
+from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
 
 O200K = "o200k_base"

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from context_node.formats.acceptance import model_named
-from context_node.messages.media import MEDIA_TYPES
-from context_node.messages.shapes import compact
-from context_node.tokens import (
+from context_windows.messages.media import MEDIA_TYPES
+from context_windows.messages.shapes import compact
+from context_windows.models.catalog import model_named
+from context_windows.tokens import (
     count_outputs,
     count_parts,
     count_text,
     find_rates,
 )
-from context_node.tokens.media import MEDIA_TOKENS_MAX, image_size, pdf_pages
+from context_windows.tokens.media import MEDIA_TOKENS_MAX, image_size, pdf_pages
 from support.media import b64, mp3, pdf, png, wav
 
 O200K = "o200k_base"
@@ -302,7 +302,7 @@ def test_reading_a_pdf_ends_at_the_limits_of_time_and_memory(
 ) -> None:
     assert pdf_pages(base64.b64decode(pdf(7, padding=1_000))) == 7
     assert pdf_pages(base64.b64decode(pdf(7, padding=5_000_000))) is None
-    monkeypatch.setattr("context_node.tokens.media.READ_S", -1)
+    monkeypatch.setattr("context_windows.tokens.media.READ_S", -1)
     assert pdf_pages(base64.b64decode(pdf(7))) is None
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from context_node.formats.acceptance import model_named
-from context_node.tokens import count_parts, count_text
-from context_node.tokens.vocabularies import ESTIMATES
+from context_windows.models.catalog import model_named
+from context_windows.tokens import count_parts, count_text
+from context_windows.tokens.vocabularies import ESTIMATES
 
 HERE = Path(__file__).parent
 TEXTS = tomllib.loads((HERE / "texts.toml").read_text("utf-8"))

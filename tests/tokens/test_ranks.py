@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
-from context_node.tokens import UnknownTokenizer, counting
-from context_node.tokens.cache import VocabularyCache
-from context_node.tokens.counting import encoding, packed_ranks
-from context_node.tokens.vocabularies import VOCABULARIES
+from context_windows.tokens import UnknownTokenizer, counting
+from context_windows.tokens.cache import VocabularyCache
+from context_windows.tokens.counting import encoding, packed_ranks
+from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.project_tools import tool
 from support.machine.tokenizers import preload
 
@@ -88,5 +88,5 @@ def test_ranks_with_holes_are_not_packed() -> None:
 
 
 def test_importing_the_package_does_not_load_ranks() -> None:
-    check = "from context_node.tokens import counting; raise SystemExit(counting.CACHE.loads)"
+    check = "from context_windows.tokens import counting; raise SystemExit(counting.CACHE.loads)"
     assert subprocess.run([sys.executable, "-c", check], check=False).returncode == 0

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from context_node import tokens
-from context_node.messages.shapes import compact
-from context_node.tokens import counting
+from context_windows import tokens
+from context_windows.messages.shapes import compact
+from context_windows.tokens import counting
 from support.machine.effort import EFFORT
 
 PIECES = [

@@ -32,9 +32,10 @@ from context_node.http.schema.bodies import PatchBody
 from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
-from context_node.state.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
-from context_node.state.api.fields import SEQ_MAX
+from context_node.state.api.errors import OutcomeUnknown, TooLarge
 from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
+from context_windows.errors import ApiError, InvalidRequest
+from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)
 IDENTITY = web.RequestKey("identity", Identity)

@@ -21,7 +21,8 @@ from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import bodies, queries, responses
 from context_node.http.schema.parsing import METADATA_PREFIX
 from context_node.state.api import searches, views
-from context_node.state.api.fields import SEQ_MAX
+from context_windows.preparation.fields import SEQ_MAX
+from context_windows.preparation.new_messages import MessageBody
 
 EXAMPLES = Path(__file__).with_name("schema") / "examples.json"
 REF = "#/components/schemas/{name}"
@@ -152,7 +153,7 @@ def build(routes: tuple[Route, ...], version: str) -> dict[str, Any]:
         responses.Problem,
         responses.Part,
         responses.Message,
-        bodies.MessageBody,
+        MessageBody,
     ]
     for route in routes:
         for one in (route.body if JSON in route.body_types else None, route.returns):

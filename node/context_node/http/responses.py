@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from context_node.state.api import errors
-from context_node.state.api.errors import ApiError
+from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
 
 
 class Unauthenticated(ApiError):
@@ -54,7 +54,7 @@ class InternalError(ApiError):
 
 
 ERROR_STATUS: Mapping[str, int] = {
-    errors.InvalidRequest.code: 400,
+    InvalidRequest.code: 400,
     Unauthenticated.code: 401,
     Forbidden.code: 403,
     errors.ContextNotFound.code: 404,
@@ -75,8 +75,8 @@ ERROR_STATUS: Mapping[str, int] = {
     UnsupportedMediaType.code: 415,
     RangeNotSatisfiable.code: 416,
     ExpectationFailed.code: 417,
-    errors.Unprocessable.code: 422,
-    errors.InvalidPolicy.code: 422,
+    Unprocessable.code: 422,
+    InvalidPolicy.code: 422,
     errors.RateLimited.code: 429,
     errors.StorageLimitExceeded.code: 429,
     errors.Overloaded.code: 503,

@@ -26,7 +26,7 @@ from context_node.jobs.summaries.runner import Compactors
 from context_node.jobs.summaries.scheduler import DueContexts
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
-from context_node.tokens.counting import CACHE
+from context_windows.tokens.counting import CACHE
 
 if TYPE_CHECKING:
     from context_node.jobs.archive.archiver import Archiver

@@ -66,7 +66,7 @@ class NodeOptions(Settings):
     """Interval between checks for space on a full disk."""
     version: str = __version__
     revision: int = NEWEST
-    """The newest revision of commands that this node understands (`contexts/shard/commands.py`).
+    """The newest revision of commands that this node understands (`state/shard/commands.py`).
     Only tests set an older one."""
     disk: DiskAccess = REAL_DISK
     """File system calls for all files."""

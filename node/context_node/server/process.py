@@ -43,7 +43,6 @@ from context_node.base.telemetry.tracing import TracingError, create_tracer
 from context_node.cluster.nodes.members import address
 from context_node.control.admin import balancer
 from context_node.control.health.services import OutsideService
-from context_node.formats.acceptance import find_rules
 from context_node.http.app import build_app
 from context_node.http.server import HttpServer, serve
 from context_node.jobs.summaries.runner import STOP_S as COMPACTORS_STOP_S
@@ -62,7 +61,8 @@ from context_node.state.api.errors import Overloaded, Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
-from context_node.tokens.counting import CACHE, load
+from context_windows.formats.acceptance import find_rules
+from context_windows.tokens.counting import CACHE, load
 
 logger = logging.getLogger("contextstore.process")
 

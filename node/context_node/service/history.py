@@ -12,11 +12,9 @@ from typing import Protocol
 
 import msgspec
 
-from context_node import formats
 from context_node.admission.scheduler import next_slice
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY, hot_history
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.parts import encode_json
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
 from context_node.state.api.patched_metadata import NO_MEMBERS, overlaid
@@ -26,7 +24,9 @@ from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import all_redacted
 from context_node.state.shard.hiding import spans
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.ranges import Range
+from context_windows import formats
+from context_windows.messages.parts import encode_json
+from context_windows.window.ranges import Range
 
 ROWS_PER_READ = 100
 """Maximum number of messages in one read from the archive, which ends early if they are large."""

@@ -13,7 +13,6 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.maintenance.context_cache import ITEM_BYTES
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.formats.acceptance import model_named
 from context_node.state.api.errors import MessageNotFound, Unavailable
 from context_node.state.api.requests import MessageName
 from context_node.state.api.views import (
@@ -24,8 +23,6 @@ from context_node.state.api.views import (
     shown_setting,
 )
 from context_node.state.apply.checks import check_seq
-from context_node.state.compaction.compactors import HOUR_MS, Run
-from context_node.state.compaction.plan import Plan, resolve_ratios
 from context_node.state.shard.commands import PolicySpec
 from context_node.state.shard.context import (
     STATUSES,
@@ -37,8 +34,11 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import Policy, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
-from context_node.state.window.items import timestamp
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.compaction.compactors import HOUR_MS, Run
+from context_windows.compaction.plan import Plan, resolve_ratios
+from context_windows.models.catalog import model_named
+from context_windows.window.items import timestamp
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
 """Maximum time that a read waits for a version."""

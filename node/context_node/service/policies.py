@@ -15,29 +15,16 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from context_node import tokens
 from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.jobs.summaries.calls import HttpCalls, RunError
 from context_node.jobs.summaries.replacements import decode_secret
-from context_node.messages.parts import encode_json
 from context_node.service.preparation import count_preamble, counted_copy
 from context_node.service.routing import On, Operations, Proposer, read, write
-from context_node.state.api.errors import (
-    ApiError,
-    InvalidPolicy,
-    InvalidRequest,
-    OutcomeUnknown,
-    PolicyNotFound,
-    TooLarge,
-    Unprocessable,
-    accepted,
-)
+from context_node.state.api.errors import OutcomeUnknown, PolicyNotFound, TooLarge, accepted
 from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.state.api.views import NamedPolicyView, shown_setting
-from context_node.state.compaction.compactors import Compactor, Summarize, Webhook
-from context_node.state.compaction.strategies import parse_strategy
 from context_node.state.shard.commands import (
     Defaults,
     DeletePolicyCommand,
@@ -45,8 +32,13 @@ from context_node.state.shard.commands import (
     PolicySpec,
     PutPolicyCommand,
 )
-from context_node.state.window.items import timestamp
-from context_node.state.window.preambles import Preamble, check_room
+from context_windows import tokens
+from context_windows.compaction.compactors import Compactor, Summarize, Webhook
+from context_windows.compaction.strategies import parse_strategy
+from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
+from context_windows.messages.parts import encode_json
+from context_windows.window.items import timestamp
+from context_windows.window.preambles import Preamble, check_room
 
 COPY_INTERVAL_S = 0.5
 """Interval between checks for policies that a shard does not have yet."""

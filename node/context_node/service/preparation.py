@@ -13,43 +13,14 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from types import MappingProxyType
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node import formats, tokens
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
 from context_node.cluster.replication.replica import Replica
-from context_node.formats.acceptance import model_named
-from context_node.formats.preamble import (
-    deferred_definitions,
-    deferring_format,
-    definitions,
-    referenced_tools,
-)
-from context_node.messages.compression import Compression, compressed
-from context_node.messages.cuts import (
-    WHOLE_TOKENS_MAX,
-    all_cuts,
-    cut_texts,
-)
-from context_node.messages.file_members import typed_files
-from context_node.messages.outputs import without_media
-from context_node.messages.parts import (
-    Compressed,
-    encode_json,
-    output_field,
-    shown_part,
-    with_compressed,
-    without_thoughts,
-)
-from context_node.state.api.errors import ContextNotFound, InvalidRequest, accepted
-from context_node.state.api.requests import NewMessage
-from context_node.state.api.usage import UNKNOWN_MODEL
-from context_node.state.compaction.plan import Strategy
-from context_node.state.compaction.strategies import DEFAULT_STRATEGY
+from context_node.state.api.errors import ContextNotFound, accepted
 from context_node.state.shard.commands import (
     CopyPolicy,
     CountCuts,
@@ -59,27 +30,46 @@ from context_node.state.shard.commands import (
     Rules,
 )
 from context_node.state.shard.context import Config
-from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.state.window.identifiers import count_identifiers
-from context_node.state.window.items import (
+from context_node.state.shard.preamble_changes import PreambleChange
+from context_windows import tokens
+from context_windows.compaction.plan import Strategy
+from context_windows.compaction.strategies import DEFAULT_STRATEGY
+from context_windows.errors import InvalidRequest
+from context_windows.formats.preamble import (
+    deferred_definitions,
+    referenced_tools,
+)
+from context_windows.messages.parts import (
+    shown_part,
+    with_compressed,
+)
+from context_windows.models.catalog import model_named
+from context_windows.preparation.costs import (
+    NO_COSTS,
+    add_loaded_tools,
+    add_sent_beside,
+    count_bare,
+    count_cuts,
+    defers,
+    preamble_sizes,
+    prepare_all,
+)
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.tokens.rates import find_rates
+from context_windows.window.items import (
     LIVE,
-    MESSAGE_OVERHEAD_TOKENS,
-    FileRef,
     Item,
     info_decoder,
     recounted,
 )
-from context_node.state.window.lists import count_pair
-from context_node.state.window.notes import count_sentences
-from context_node.state.window.preambles import Preamble, PreambleChange, Sizes
-from context_node.tokens.rates import find_rates
+from context_windows.window.lists import count_pair
+from context_windows.window.preambles import Preamble, Sizes
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
 """How much of a batch is prepared in one step, in about a millisecond."""
 
 Result = TypeVar("Result")
-
-NO_COSTS: Mapping[str, int] = MappingProxyType({})
 
 
 class MessagePreparer:
@@ -201,11 +191,6 @@ def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
     return own or (policy.record.preamble.tools if policy else b"")
 
 
-def defers(tools: bytes) -> bool:
-    """Whether the cost of a message may depend on this setting."""
-    return b'"defer_loading"' in tools
-
-
 async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
     """What each deferred tool costs when a message loads it, by name."""
 
@@ -250,18 +235,6 @@ async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
 
 
-def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
-    """As `count_preamble`, at once and in this thread."""
-    instructions = msgspec.json.decode(preamble.instructions or b'""')
-    texts = [instructions] if isinstance(instructions, str) else [b["text"] for b in instructions]
-    said = MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_text(tokenizer, text) for text in texts)
-    tools = msgspec.json.decode(preamble.tools or b"[]")
-    format = deferring_format(tools)
-    loaded = tokens.count_tools(tokenizer, definitions(tools, format))
-    deferred = tokens.count_tools(tokenizer, definitions(tools)) - loaded if format else 0
-    return Sizes(said if any(texts) else 0, loaded, deferred, format)
-
-
 async def count_open_cuts(
     replica: Replica,
     context_id: str,
@@ -299,172 +272,6 @@ def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHAR
     return characters > chars_max
 
 
-def prepare_all(
-    messages: Sequence[NewMessage],
-    tokenizer: str,
-    has_key: bool,
-    model: str = "",
-    strategy: Strategy = DEFAULT_STRATEGY,
-    deferred: Mapping[str, int] = NO_COSTS,
-) -> tuple[PreparedMessage, ...]:
-    """As `MessagePreparer.make`, at once and in this thread."""
-    return tuple(
-        [_prepare(message, tokenizer, has_key, model, strategy, deferred) for message in messages]
-    )
-
-
-def _prepare(
-    message: NewMessage,
-    tokenizer: str,
-    has_key: bool,
-    model: str,
-    strategy: Strategy,
-    deferred: Mapping[str, int],
-) -> PreparedMessage:
-    """A client's `token_count` wins over the server's count and is spread over the parts."""
-    if message.usage is not None and not message.usage.model:
-        named = msgspec.structs.replace(message.usage, model=model or UNKNOWN_MODEL)
-        message = msgspec.structs.replace(message, usage=named)
-    parts = message.parts
-    outputs = None
-    shorter: Sequence[Compressed | None] = ()
-    for part in parts:
-        if part["type"] != "text":
-            if strategy.compress and message.token_count is None and not message.open:
-                parts, shorter = _compress(tokenizer, parts, model, strategy.compress)
-            outputs = tokens.count_outputs(tokenizer, parts, model)
-            parts = [shown_part(part) for part in parts]
-            break
-    counted = tokens.count_parts(tokenizer, parts, model)
-    beside: dict[int, int] = {}
-    if message.source is not None:
-        stored = {"role": message.role, "parts": message.parts, "source": message.source}
-        beside = add_sent_beside(counted, stored, tokenizer, model)
-    if deferred:
-        _add_loaded_tools(counted, beside, parts, deferred)
-    counts = counted
-    if message.token_count is not None:
-        counts = tokens.distribute(message.token_count, counted)
-    cuts = _count_cuts(tokenizer, parts, counted, counts, beside, model)
-    is_bare = outputs is None and all(without_thoughts(p["text"]) is p["text"] for p in parts)
-    bare = () if is_bare else count_bare(tokenizer, parts, beside, model)
-    needs_digest = has_key or message.id is not None
-    prepared = prepare_message(
-        message, counts, outputs, needs_digest, cuts, bare_tokens=bare, compressed=shorter
-    )
-    if strategy.has_list:
-        prepared = _with_list_costs(prepared, message, tokenizer, strategy)
-    if not message.file_key:
-        return prepared
-    found = typed_files(b"{%b}" % prepared.fields, message.file_key)
-    files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
-    return msgspec.structs.replace(prepared, files=files)
-
-
-def _with_list_costs(
-    prepared: PreparedMessage, message: NewMessage, tokenizer: str, strategy: Strategy
-) -> PreparedMessage:
-    count, role = partial(tokens.count_text, tokenizer), message.role
-    parts = [
-        msgspec.structs.replace(
-            info,
-            identifier_tokens=count_identifiers(part, role, count) if strategy.identifiers else b"",
-            sentence_tokens=count_sentences(part, role, count) if strategy.notes else b"",
-        )
-        for part, info in zip(message.parts, prepared.parts, strict=True)
-    ]
-    return msgspec.structs.replace(prepared, parts=tuple(parts))
-
-
-def _compress(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
-) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
-    """The parts as a window has them, and `PartInfo.compressed` of each."""
-    shown, shorter = list(parts), list[Compressed | None]([None] * len(parts))
-    for position, part in enumerate(parts):
-        new = compressed(part, compression, partial(tokens.count_text, tokenizer))
-        if new is not part:
-            before, after = (tokens.count_part(tokenizer, each, model) for each in (part, new))
-            if after < before:
-                output = encode_json(new[output_field(new)])
-                shown[position], shorter[position] = new, Compressed(output, before - after)
-    return shown, shorter
-
-
-def count_bare(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: str
-) -> tuple[int, ...]:
-    """`PartInfo.bare_tokens` of each part; nothing if none has media."""
-    costs = [0] * len(parts)
-    for position, part in enumerate(parts):
-        if (bare := without_media(part)) is not part:
-            (cost,) = tokens.count_parts(tokenizer, [bare], model)
-            costs[position] = cost + beside.get(position, 0)
-    return tuple(costs) if any(costs) else ()
-
-
-def _count_cuts(
-    tokenizer: str,
-    parts: Sequence[Mapping[str, Any]],
-    counted: Sequence[int],
-    costs: Sequence[int],
-    beside: Mapping[int, int],
-    model: str,
-) -> tuple[tuple[int, ...], ...]:
-    """For each part, the costs of its cuts; nothing if all parts are short. Where a client has
-    given `costs` other than those `counted`, the cuts follow in proportion."""
-    if max(costs, default=0) <= WHOLE_TOKENS_MAX:
-        return ()
-    costs_by_part = []
-    for position, (part, count, cost) in enumerate(zip(parts, counted, costs, strict=True)):
-        sizes = _cut_sizes(tokenizer, part, model) if cost > WHOLE_TOKENS_MAX and count else []
-        staying = beside.get(position, 0)
-        costs_by_part.append(tuple(-(-(size + staying) * cost // count) for size in sizes))
-    return tuple(costs_by_part)
-
-
-def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]:
-    """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
-    carry."""
-    sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
-    texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else []
-    if len(texts) < 2:
-        return list(sizes)
-    # The cuts differ only in their text, so the rest of the part is made and counted once.
-    counts = [tokens.count_text(tokenizer, text) for text in texts]
-    rest = next(sizes) - counts[0]
-    return [rest + count for count in counts]
-
-
-def add_sent_beside(
-    counts: list[int], message: Mapping[str, Any], tokenizer: str, model: str
-) -> dict[int, int]:
-    """Add the cost of what goes back to a model because it came with the message. Returns the share
-    that stays when a part is cut, by position."""
-    staying: dict[int, int] = {}
-    for position, sent, replaced in formats.sent_beside(message):
-        if isinstance(sent, str):
-            more = tokens.count_text(tokenizer, sent) - tokens.count_text(tokenizer, replaced)
-        else:
-            more = tokens.count_part(tokenizer, {**sent, "type": ""}, model)
-            staying[position] = staying.get(position, 0) + more
-        counts[position] += max(0, more)
-    return staying
-
-
-def _add_loaded_tools(
-    counts: list[int],
-    staying: dict[int, int],
-    parts: Sequence[Mapping[str, Any]],
-    deferred: Mapping[str, int],
-) -> None:
-    """Add the cost of the deferred tools that each part loads. It stays when the part is cut."""
-    for position, part in enumerate(parts):
-        cost = sum(deferred.get(name, 0) for name in referenced_tools(part))
-        counts[position] += cost
-        staying[position] = staying.get(position, 0) + cost
-
-
 def _recount(
     item: Item,
     message: dict[str, Any],
@@ -485,8 +292,8 @@ def _recount(
     counts = tokens.count_parts(tokenizer, parts, model)
     beside = add_sent_beside(counts, message, tokenizer, model)
     if deferred:
-        _add_loaded_tools(counts, beside, parts, deferred)
-    cuts = _count_cuts(tokenizer, parts, counts, counts, beside, model)
+        add_loaded_tools(counts, beside, parts, deferred)
+    cuts = count_cuts(tokenizer, parts, counts, counts, beside, model)
     bare = count_bare(tokenizer, parts, beside, model)
     is_same = item.kind == LIVE and recounted(item.parts, counts, cuts, bare) == item.parts
     if is_same and not is_given and item.counts is None:

@@ -11,12 +11,13 @@ Every replica applies the same commands in the order of the log and ends with th
 Each layer imports only from itself and from those below it:
 
 - apply: `machine` dispatches commands, and the other modules check them and carry them out.
-- shard: `commands` defines the entries of the log, and `prepared_messages` the messages in them;
-  `shard_state` holds each `context`, and `changes` holds the rows that are not stored yet.
+- search: the words, scores and snippets of a search.
+- shard: `commands` defines the entries of the log, `shard_state` holds each `context`, and
+  `changes` holds the rows that are not stored yet.
 - render: writes a window as JSON.
-- compaction: decides when a window shrinks, and what leaves it.
-- window: `window` appends messages, and `units` groups related messages.
 - api: `requests`, `results`, `views` and `errors`, the interface for callers.
+
+The library `context_windows` decides what a window has.
 
 The package does no I/O and uses no clock, asyncio or Raft. Types with one instance per message are
 frozen and refer only to older values, so they cannot form a cycle; `gc=False` exempts them from the

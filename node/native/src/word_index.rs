@@ -1,5 +1,5 @@
 //! The loops of the search index that run for each word of each message.
-//! `storage/state/search_index.py` describes the formats. Numbers have the machine's byte order.
+//! `storage/databases/search_index.py` describes the formats. Numbers have the machine's byte order.
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

@@ -1,5 +1,5 @@
 //! Collects the messages that have the terms of a query, and picks the best of them.
-//! `storage/state/search_index.py` describes the formats.
+//! `storage/databases/search_index.py` describes the formats.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

@@ -11,15 +11,16 @@ import msgspec
 
 from context_node.base.config.settings import HttpLimits
 from context_node.http.schema.parsing import new_messages, read_message
-from context_node.service.preparation import defaults_for, preamble_change, prepare_all
+from context_node.service.preparation import defaults_for, preamble_change
 from context_node.service.windows.window_reads import WindowView
 from context_node.state.api.results import ErrorResult
-from context_node.state.compaction.plan import Strategy
-from context_node.state.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
 from context_node.state.render import render_window
 from context_node.state.shard.commands import AppendMessages, Defaults, RewriteWindow
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.preambles import NO_PREAMBLE
+from context_windows.compaction.plan import Strategy
+from context_windows.compaction.strategies import DEFAULT_STRATEGY, parse_strategy
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.preambles import NO_PREAMBLE
 from formats.validators import Submission
 from support.contexts.rendered_windows import window_as
 from support.contexts.window_messages import RULES

@@ -8,7 +8,7 @@ READ_INDEX = "context_node.cluster.replication.pending"
 ENGINE = "context_node.cluster.replication.engine"
 ENDPOINT = "context_node.cluster.nodes.endpoint"
 COMMAND_NEEDS = "context_node.cluster.replication.command_needs"
-WINDOW = "context_node.state.window.window"
+WINDOW = "context_windows.window.window"
 CONTEXT_CACHE = "context_node.cluster.replication.maintenance.context_cache"
 
 MUTANTS = (

@@ -8,8 +8,9 @@ import msgspec
 
 from context_node.service.service import Service
 from context_node.state.api.errors import ContextNotFound
-from context_node.state.api.requests import Append, ListContexts, NewMessage, ReadWindow
+from context_node.state.api.requests import Append, ListContexts, ReadWindow
 from context_node.state.api.results import Appended
+from context_windows.preparation.new_messages import NewMessage
 
 _texts = itertools.count(1)
 

@@ -9,14 +9,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_node.formats.registry import FORMATS
 from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.service.service import Service
-from context_node.state.api.errors import ApiError
-from context_node.state.api.requests import Append, Fork, NewMessage, PatchMetadata, ReadWindow
-from context_node.state.api.usage import TokenUsage
+from context_node.state.api.requests import Append, Fork, PatchMetadata, ReadWindow
+from context_windows.errors import ApiError
+from context_windows.formats.registry import FORMATS
+from context_windows.formats.usage import TokenUsage
+from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import history, list_ids, message
 from support.fault_runs.node_lives import RANDOM_IDS, random_write
 

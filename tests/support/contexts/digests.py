@@ -8,9 +8,9 @@ from hashlib import sha256
 
 import msgspec
 
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.commands import AppendMessages
-from context_node.state.shard.prepared_messages import prepare_message
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import prepare_message
 from support.contexts.random_commands import perform, random_step
 from support.contexts.window_messages import RULES, assistant, user
 from support.disks.stored_shard import StoredShard

@@ -46,12 +46,13 @@ def module_source(module: str) -> str:
 
 
 def module_with(part: str) -> str:
-    """The node's module whose source has `part`. Raises ValueError unless exactly one has it."""
-    root = Path(__file__).parents[3] / "node"
-    found = [path for path in root.glob("context_node/**/*.py") if part in path.read_text()]
+    """The module whose source has `part`. Raises ValueError unless exactly one has it."""
+    root = Path(__file__).parents[3]
+    paths = [*root.glob("node/context_node/**/*.py"), *root.glob("windows/context_windows/**/*.py")]
+    found = [path for path in paths if part in path.read_text()]
     if len(found) != 1:
         raise ValueError(f"this part occurs in {len(found)} modules, not in one:\n{part}")
-    return ".".join(found[0].relative_to(root).with_suffix("").parts)
+    return ".".join(found[0].relative_to(root).with_suffix("").parts[1:])
 
 
 def _search_path(module: str) -> list[str] | None:

@@ -33,7 +33,8 @@ from context_node.state.shard.commands import (
     Tombstone,
 )
 from context_node.state.shard.hiding import Hiding
-from context_node.state.window.preambles import Preamble, PreambleChange, Sizes
+from context_node.state.shard.preamble_changes import PreambleChange
+from context_windows.window.preambles import Preamble, Sizes
 from support.contexts.recalls import candidates
 from support.contexts.window_messages import RULES, Message, Part, system
 from support.disks.stored_shard import StoredShard

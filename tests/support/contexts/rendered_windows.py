@@ -5,10 +5,10 @@ from typing import Any
 
 import msgspec
 
-from context_node.messages.parts import encode_json
 from context_node.service.windows.rendering import Variant, never_joined
 from context_node.state.api.views import WindowMetadata
-from context_node.state.window.preambles import Preamble
+from context_windows.messages.parts import encode_json
+from context_windows.window.preambles import Preamble
 
 SETTINGS = ("instructions", "tools")
 

@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from context_node.messages.compression import minified
-from context_node.messages.parts import Compressed, encode_json
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.commands import Rules
-from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
+from context_windows.messages.compression import minified
+from context_windows.messages.parts import Compressed, encode_json
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 
 RULES = Rules()
 

@@ -15,8 +15,6 @@ from context_node.jobs.backup.row_checks import message_id
 from context_node.state.api.results import CommandResult, ErrorResult
 from context_node.state.apply.machine import Machine
 from context_node.state.apply.pins import find_unit, newest_callers
-from context_node.state.compaction.explanations import Explanation
-from context_node.state.compaction.fitting import fit
 from context_node.state.render import render_window, window_metadata
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import (
@@ -52,11 +50,13 @@ from context_node.state.shard.policies import (
     policy_decoder,
     policy_encoder,
 )
+from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.shard.shard_state import Event
-from context_node.state.window.extents import Extent, held_ranges
-from context_node.state.window.items import info_decoder
-from context_node.state.window.preambles import decode_preamble, encode_preamble
 from context_node.storage.databases.packing import unpack
+from context_windows.compaction.explanations import Explanation
+from context_windows.compaction.fitting import fit
+from context_windows.window.extents import Extent, held_ranges
+from context_windows.window.items import info_decoder
 from support.contexts.window_messages import (
     RULES,
     Message,

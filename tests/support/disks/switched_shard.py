@@ -9,8 +9,8 @@ from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import NewHead, StoredMessage, SwitchBranch
 from context_node.state.shard.context import Context
 from context_node.state.shard.hiding import Hiding
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.rows import RewriteRow
+from context_windows.window.ranges import Range
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
 

@@ -21,18 +21,19 @@ from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX
-from context_node.service.preparation import prepare_all
-from context_node.state.api.requests import TOKEN_BUDGET_MAX, NewMessage
+from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.searches import NOTES_TOKENS_MAX, TOKENS_MAX
-from context_node.state.compaction.plan import WINDOW_BYTES_MAX
 from context_node.state.search.words import QUERY_WORDS_MAX
 from context_node.state.shard.audit import Actor, AuditEvent
 from context_node.state.shard.branches import BRANCHES_MAX
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.loads import PART_MESSAGES_BYTES_MAX, LoadPart, RowBatch
-from context_node.state.window.items import Info, info_encoder
-from context_node.state.window.preambles import Preamble
 from context_node.storage.databases.packing import pack
+from context_windows.compaction.plan import WINDOW_BYTES_MAX
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.items import Info, info_encoder
+from context_windows.window.preambles import Preamble
 from support.media import b64
 
 WINDOW_TOKENS = 1_000_000

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from context_node.service.service import Service
 from context_node.state.api.errors import accepted
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.commands import AppendMessages, Defaults, Rules
 from context_node.state.shard.file_state import CHUNK_BYTES
-from context_node.state.shard.prepared_messages import prepare_message
-from context_node.state.window.items import FileRef
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import prepare_message
+from context_windows.window.items import FileRef
 from support.nodes.in_process import NodeLife
 
 

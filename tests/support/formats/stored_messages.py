@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from context_node.formats import read
+from context_windows.formats import read
 
 
 def stored(messages: Iterable[Any], format: str | None = None) -> list[dict[str, Any]]:

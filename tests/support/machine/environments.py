@@ -11,7 +11,7 @@ from support.machine.project_tools import tool
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-SOURCES = ("clients/python", "gateway", "node", "operator", "tests")
+SOURCES = ("clients/python", "gateway", "node", "operator", "tests", "windows")
 
 
 class Environment(NamedTuple):

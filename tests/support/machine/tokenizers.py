@@ -1,6 +1,6 @@
 """Loads a tokenizer before a test, so that the node does not load it in a thread."""
 
-from context_node.tokens import DEFAULT_TOKENIZER, count_text
+from context_windows.tokens import DEFAULT_TOKENIZER, count_text
 
 
 def preload(tokenizer: str = DEFAULT_TOKENIZER) -> None:

@@ -17,8 +17,8 @@ from typing import Any
 
 from yarl import URL
 
-from context_node import tokens
-from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS
+from context_windows import tokens
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
 from support.api.http_api import Api
 from support.media import png

@@ -38,7 +38,7 @@ TOKENIZERS = (
     *("o200k_base", "cl100k_base", "mistral", "deepseek", "qwen", "qwen3.5", "gemma3"),
     *("claude-3-estimate", "claude-4.7-estimate", "other-estimate"),
 )
-"""The tokenizers of `context_node.tokens`."""
+"""The tokenizers of `context_windows.tokens`."""
 
 
 # fmt: off

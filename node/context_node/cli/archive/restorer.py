@@ -32,7 +32,7 @@ from context_node.state.shard.context import (
     read_unsealed,
 )
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
-from context_node.state.window.items import timestamp
+from context_windows.window.items import timestamp
 from contextstore import AsyncStore
 
 PART_BYTES = 512 * 1024

@@ -41,7 +41,7 @@ from context_node.jobs.backup.pruning import Retention, prune
 from context_node.server.exits import CannotStart, WorkFailed
 from context_node.state.api.fields import RETENTION_UNITS
 from context_node.state.shard.retention import parse_duration_s
-from context_node.state.window.items import timestamp
+from context_windows.window.items import timestamp
 
 LACKS_FILES = 3
 """Exit code for a backup that is stored and can be restored, but lacks corrupt files."""

@@ -24,8 +24,8 @@ from context_node.cli.remote.options import (
     selector_options,
 )
 from context_node.cli.remote.progress import ProgressBar
-from context_node.http.schema.parsing import ROLES
 from context_node.server.exits import CannotStart, WorkFailed
+from context_windows.preparation.new_messages import ROLES
 
 
 def _roles(

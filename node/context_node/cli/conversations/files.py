@@ -40,14 +40,15 @@ from context_node.cli.conversations.rows import (
     column,
     keep_in_metadata,
 )
-from context_node.formats import chat_exports
-from context_node.formats.chat_exports import Transcript
 from context_node.http.handlers.contexts import instructions_json, tools_json
 from context_node.http.schema.parsing import read_message, without_lone_surrogates
 from context_node.http.schema.responses import CONFIG_FIELDS
 from context_node.server.exits import CannotStart
-from context_node.state.api.errors import InvalidRequest, TooLarge
+from context_node.state.api.errors import TooLarge
 from context_node.state.api.fields import Instructions, Tools
+from context_windows.errors import InvalidRequest
+from context_windows.formats import chat_exports
+from context_windows.formats.chat_exports import Transcript
 
 LINE_BYTES_MAX = 2 << 30
 """Maximum length of a line, enough for a conversation with hundreds of photos. Longer lines are

@@ -24,9 +24,9 @@ from context_node.cli.conversations.named_policies import ImportedPolicies, Poli
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
-from context_node.formats import FormatError, read
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
+from context_windows.formats import FormatError, read
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 2 << 20

@@ -16,12 +16,12 @@ from typing import Any
 import msgspec
 
 from context_node.base.config.settings import HttpLimits
-from context_node.formats import PARTS, FormatError, recognise
-from context_node.formats.chat_exports import read_sharegpt, timestamp
-from context_node.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
-from context_node.formats.turns import message_members
-from context_node.http.schema.bodies import MessageBody
-from context_node.messages.shapes import object_or_empty
+from context_windows.formats import PARTS, FormatError, recognise
+from context_windows.formats.chat_exports import read_sharegpt, timestamp
+from context_windows.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
+from context_windows.formats.turns import message_members
+from context_windows.messages.shapes import object_or_empty
+from context_windows.preparation.new_messages import MessageBody
 
 # The names of columns, the best first. Case and underscores do not count, so `chatId` is `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")

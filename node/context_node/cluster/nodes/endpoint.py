@@ -27,7 +27,8 @@ from context_node.cluster.transport.frames import (
     PeerUnavailable,
 )
 from context_node.cluster.transport.handshake import PeerIdentity
-from context_node.state.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
+from context_node.state.api.errors import Overloaded, Unavailable, drop_tracebacks
+from context_windows.errors import ApiError
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")

@@ -58,9 +58,9 @@ from context_node.state.shard.loads import LoadCommand, LoadRows
 from context_node.state.shard.message_ids import find_revision, known_rows
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.shard_state import ShardState
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.rows import decode_result
 from context_node.storage.databases.state_store import StateStore
+from context_windows.window.ranges import Range
 
 MakesRoom = (
     Tombstone

@@ -17,9 +17,9 @@ from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import Command
 from context_node.state.shard.context import Context
 from context_node.state.shard.shard_state import CommandOutcome
-from context_node.state.window.items import Item
 from context_node.storage.databases.rows import read_machine
 from context_node.storage.databases.state_store import StateStore
+from context_windows.window.items import Item
 
 Result = TypeVar("Result")
 

@@ -89,12 +89,12 @@ from context_node.state.shard.context import (
     WindowLoad,
 )
 from context_node.state.shard.shard_state import CommandOutcome, Event
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.prepared_rows import Step
 from context_node.storage.databases.rows import Applied, ContextRow, state_changes
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageCorrupt, StorageError
+from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.node")
 

@@ -1,7 +1,4 @@
-"""Ids of shards and replicas, and the error of a node that does not lead a shard.
-
-The mapping of contexts to shards (`shard_for`) never changes in a cluster.
-"""
+"""Ids of shards and replicas, and the error of a node that does not lead a shard."""
 
 from typing import Any
 

@@ -28,11 +28,16 @@ from context_node.http.handlers.media import window_with_files
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, DeltaBody, WindowBody
-from context_node.http.schema.parsing import check_format, new_messages, read_message
+from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem
-from context_node.messages.file_members import Member, find_references, put_stub, read_as_text
-from context_node.messages.file_stubs import (
+from context_node.service.service import Service
+from context_node.state.api.errors import FileNotFound, Overloaded, TooLarge
+from context_node.state.api.requests import Append, Delta, ReadWindow
+from context_node.state.api.results import Appended, ErrorResult
+from context_windows.errors import ApiError, InvalidRequest, Unprocessable
+from context_windows.messages.file_members import Member, find_references, put_stub, read_as_text
+from context_windows.messages.file_stubs import (
     BEGINNING_CHARS,
     KEY_CHARS,
     STUB_CHARS,
@@ -43,23 +48,13 @@ from context_node.messages.file_stubs import (
     without_keys,
     written,
 )
-from context_node.messages.inline_files import MEDIA_CHARS_MIN, find_files
-from context_node.messages.parts import RESULT, part_kind
-from context_node.messages.shapes import FormatError
-from context_node.service.service import Service
-from context_node.state.api.errors import (
-    ApiError,
-    FileNotFound,
-    InvalidRequest,
-    Overloaded,
-    TooLarge,
-    Unprocessable,
-)
-from context_node.state.api.requests import Append, Delta, NewMessage, ReadWindow
-from context_node.state.api.results import Appended, ErrorResult
-from context_node.state.window.items import SYSTEM_ROLES
-from context_node.tokens.counting import FILE_TOKENIZER, count_text_file, load
-from context_node.tokens.media import measure_content
+from context_windows.messages.inline_files import MEDIA_CHARS_MIN, find_files
+from context_windows.messages.parts import RESULT, part_kind
+from context_windows.messages.shapes import FormatError
+from context_windows.preparation.new_messages import NewMessage, check_format
+from context_windows.tokens.counting import FILE_TOKENIZER, count_text_file, load
+from context_windows.tokens.media import measure_content
+from context_windows.window.items import SYSTEM_ROLES
 
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 

@@ -12,7 +12,6 @@ from msgspec import UNSET
 
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Identity
-from context_node.formats.preamble import check_instructions, check_tools, unwrapped
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import (
@@ -38,10 +37,8 @@ from context_node.http.schema.bodies import (
 from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
-from context_node.messages.parts import encode_json
-from context_node.messages.shapes import FormatError
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
-from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
+from context_node.state.api.errors import TooLarge, Unavailable
 from context_node.state.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.state.api.requests import (
     CallSettings,
@@ -54,6 +51,10 @@ from context_node.state.api.requests import (
 )
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView
+from context_windows.errors import InvalidRequest
+from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.messages.parts import encode_json
+from context_windows.messages.shapes import FormatError
 
 routes = Routes("Contexts", errors=WRITE_ERRORS)
 

@@ -27,9 +27,9 @@ from context_node.http.schema.responses import HealthResponse
 routes = Routes("Node", is_exempt=True, ignores_query=True)
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-CONSOLE = "console/index.html"
-REFERENCE = "console/reference.html"
-RUNBOOK = "http/runbook.html"
+CONSOLE = "http/pages/index.html"
+REFERENCE = "http/pages/reference.html"
+RUNBOOK = "http/pages/runbook.html"
 
 
 @routes.add("GET", "/health/live", None)

@@ -21,22 +21,22 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
-from context_node import formats
 from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.jobs.backup.file_contents import PIECE_BYTES
-from context_node.messages.file_members import for_clients
-from context_node.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_node.service.files.files import AHEAD_FILES_MAX, file_not_found
 from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
-from context_node.state.api.errors import ApiError
 from context_node.state.api.views import Page, TrialResult
-from context_node.state.window.items import FileRef
+from context_windows import formats
+from context_windows.errors import ApiError
+from context_windows.messages.file_members import for_clients
+from context_windows.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
+from context_windows.window.items import FileRef
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", is_stream=True, has_ranges=True, ignores_query=True, content_type="*/*")

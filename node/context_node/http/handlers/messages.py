@@ -11,7 +11,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
-from context_node import formats
 from context_node.admission.scheduler import in_thread, in_thread_if
 from context_node.http import auth
 from context_node.http.calls import Call, pre_encoded
@@ -54,11 +53,12 @@ from context_node.http.schema.responses import (
     MessagesResponse,
     VersionResponse,
 )
-from context_node.messages.file_stubs import file_keys
-from context_node.state.api.errors import ApiError, InvalidRequest
 from context_node.state.api.requests import PatchMetadata, Shown
 from context_node.state.api.searches import Hits, Notes, SearchContexts
 from context_node.state.api.views import Page
+from context_windows import formats
+from context_windows.errors import ApiError, InvalidRequest
+from context_windows.messages.file_stubs import file_keys
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))

@@ -5,7 +5,6 @@ from aiohttp import web
 from msgspec import UNSET
 
 from context_node.base.security.key_format import Scope
-from context_node.formats.usage import input_tokens, is_summed
 from context_node.http.calls import Call
 from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import call_settings, check_min_version, shown_context
@@ -16,8 +15,6 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
-from context_node.messages.shapes import FormatError
-from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import (
     TOKEN_BUDGET_MAX,
     CallSettings,
@@ -27,6 +24,9 @@ from context_node.state.api.requests import (
     Usage,
 )
 from context_node.state.api.views import ContextView, WindowJson
+from context_windows.errors import InvalidRequest, Unprocessable
+from context_windows.formats.usage import input_tokens, is_summed
+from context_windows.messages.shapes import FormatError
 
 routes = Routes("Window", errors=WRITE_ERRORS)
 

@@ -5,7 +5,6 @@ fields are its descriptions. Unknown fields are rejected, and `null` is the same
 field, except where it removes a setting.
 """
 
-from datetime import datetime
 from typing import Annotated
 
 import msgspec
@@ -14,28 +13,21 @@ from msgspec import UNSET, Meta, UnsetType
 from context_node.http.schema.queries import Cursor, Format, Prefix
 from context_node.state.api.fields import (
     MESSAGE,
-    SEQ_MAX,
     Base,
     Budget,
     Count,
     Instructions,
-    JsonObject,
-    MessageId,
     MessageName,
-    MetadataObject,
     ModelFamily,
-    Parent,
-    Parts,
     Ratio,
     Retention,
-    Role,
     Seq,
-    Tokens,
     Tools,
     Version,
 )
 from context_node.state.api.requests import NewText
 from context_node.state.api.searches import Recall
+from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")
@@ -54,45 +46,6 @@ NodeNumber = Annotated[int, Meta(ge=1, le=2**22)]
 ReplicaId = Annotated[int, Meta(ge=1, le=2**62)]
 Time = Annotated[int, Meta(ge=0, le=2**45)]
 Total = Annotated[int, Meta(ge=0, le=2**53)]
-
-
-class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A message with `role` and `parts`. The fields that reads add (`seq`, `revision`,
-    `covers`) are ignored, so messages of a window can be sent back unchanged."""
-
-    role: Role
-    parts: Parts
-    metadata: MetadataObject | None = None
-    token_count: Tokens | None = None
-    """Size of the message in tokens; replaces the server's count."""
-    id: MessageId | None = None
-    pinned: bool | None = None
-    source: JsonObject | None = None
-    """How an SDK wrote the message, as reads return it."""
-    window_version: int | None = None
-    """Ignored; the request's own `window_version` applies."""
-    shortened: bool | None = None
-    """Ignored; the server sets it."""
-    overtaken: int | None = None
-    """Ignored; the server sets it."""
-    erased: bool | None = None
-    """For the tombstone in an export."""
-    open: bool | None = None
-    """The message is not finished: until the next message follows, an append with the same `id`
-    replaces it."""
-    usage: JsonObject | None = None
-    """What the provider counted, as any SDK has it; with its `model`."""
-    seq: Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX)] | None = None
-    """Ignored; the server assigns it."""
-    parent: Parent | None = None
-    revision: int | None = None
-    """Ignored; the server counts it."""
-    inserted_at: datetime | None = None
-    """When the message was written. By default, and at the latest, it is the time of the append."""
-    covers: list[int] | None = None
-    """Ignored; the request's own `covers` applies."""
-    hidden: bool | None = None
-    """The message is only for the history: no model gets it."""
 
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -14,29 +14,41 @@ format only.
 
 import re
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from datetime import datetime
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import cache, lru_cache
 from itertools import accumulate
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, TypeVar, cast
 from urllib.parse import parse_qsl
 
 import msgspec
 from msgspec import inspect
 
-from context_node import formats
 from context_node.base.config.settings import HttpLimits
-from context_node.formats.media_rules import unix_s
-from context_node.formats.turns import message_members
-from context_node.formats.usage import is_summed, read_counts
-from context_node.http.schema.bodies import MessageBody
 from context_node.http.schema.queries import StreamQuery
-from context_node.messages.parts import check_part
-from context_node.messages.shapes import FormatError, object_or_empty
-from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
-from context_node.state.api.fields import Tokens
-from context_node.state.api.requests import NewMessage
-from context_node.state.api.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage
+from context_node.state.api.errors import TooLarge
+from context_windows import formats
+from context_windows.errors import InvalidRequest, Unprocessable
+from context_windows.formats.media_rules import unix_s
+from context_windows.formats.usage import (
+    is_summed,
+)
+from context_windows.messages.parts import check_part
+from context_windows.messages.shapes import FormatError
+from context_windows.preparation.invalid_values import (
+    as_clause,
+    invalid_value,
+    not_utf8,
+)
+from context_windows.preparation.new_messages import (
+    ROLE_CHARACTERS,
+    ROLES,
+    MessageBody,
+    NewMessage,
+    check_format,
+    parse_message,
+    parse_usage,
+    text_message,
+)
 
 T = TypeVar("T")
 
@@ -56,16 +68,11 @@ _ESCAPE = re.compile(
     re.DOTALL,
 )
 _ENCODED_SURROGATE = re.compile(rb"\xed[\xa0-\xbf][\x80-\xbf]")
-_AT_PATH = re.compile(r" - at `(.+)`$", re.DOTALL)
-_UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*)`$", re.DOTALL)
-_MISSING_FIELD = re.compile(r"Object missing required field `(.*)`$", re.DOTALL)
-_KEY_AT = "`key`"
 _INTEGER = re.compile(r"-?\d{1,19}\Z", re.ASCII)
 
 REMEMBERED_CHARACTERS_MAX = 64
 FIELDS_MAX = 64
 METADATA_PREFIX = "metadata."
-PATH_CHARACTERS_MAX = 200
 CONTAINERS_MAX = 400_000
 """Maximum number of opening brackets in one body, including those in strings. It prevents millions
 of empty lists, which would block the event loop for seconds."""
@@ -74,35 +81,8 @@ BATCH_PARTS_MAX = 8_000
 thirty times the size of its JSON."""
 
 
-ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
-ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
-
 Reader = Callable[[msgspec.Raw, str | None, str], NewMessage]
 """`read_message` for the messages of one body."""
-
-
-class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The message that most apps send. It means the same in all formats."""
-
-    role: Literal["user", "assistant", "system"]
-    content: str
-
-
-class _Options(msgspec.Struct, frozen=True):
-    """The members that every message may have, whatever its format."""
-
-    token_count: Tokens | None = None
-    pinned: bool | None = None
-    open: bool | None = None
-    inserted_at: datetime | None = None
-    hidden: bool | None = None
-
-
-_TEXT = msgspec.json.Decoder(TextMessage)
-_OWN = msgspec.json.Decoder(MessageBody)
-_ANY = msgspec.json.Decoder()
-_PLAIN = frozenset({"role", "content", "id", "metadata"})
-_SPEAKERS = frozenset({"user", "assistant", "system"})
 
 
 def decode(data: bytes, decoder: "msgspec.json.Decoder[T]", depth_max: int) -> T:
@@ -124,7 +104,7 @@ def decode(data: bytes, decoder: "msgspec.json.Decoder[T]", depth_max: int) -> T
     except msgspec.DecodeError as error:
         raise _malformed(data, str(error)) from None
     except UnicodeDecodeError:
-        raise _not_utf8() from None
+        raise not_utf8() from None
     except RecursionError:
         raise too_deep(depth_max) from None
     return value
@@ -156,17 +136,6 @@ def without_lone_surrogates(data: bytes) -> bytes:
     return _ESCAPE.sub(lambda found: b"\\ufffd" if found[1] else found[0], data)
 
 
-def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: str) -> T:
-    """Decode a member that `decode` left as it was. `field` is its path in the body."""
-    try:
-        return decoder.decode(data)
-    except msgspec.ValidationError as error:
-        raise invalid_value(str(error), field) from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        # `decode` has checked all but the encoding of strings.
-        raise _not_utf8() from None
-
-
 def decode_msgpack(data: bytes, decoder: "msgspec.msgpack.Decoder[T]") -> T:
     """Decode the body of a request of a backup or a restore. Raises `InvalidRequest`."""
     try:
@@ -176,10 +145,6 @@ def decode_msgpack(data: bytes, decoder: "msgspec.msgpack.Decoder[T]") -> T:
             "The body is not valid; only the commands of `contextstore` can use this route.",
             field="body",
         ) from None
-
-
-def _not_utf8() -> InvalidRequest:
-    return InvalidRequest("The body is not valid UTF-8.", field="body")
 
 
 def check_depth(data: bytes, depth_max: int) -> None:
@@ -238,44 +203,8 @@ def _malformed(data: bytes, problem: str) -> InvalidRequest:
             why=problem,
         )
     return InvalidRequest(
-        f"The body is not valid JSON: {_as_clause(problem)}.", field="body", why=problem
+        f"The body is not valid JSON: {as_clause(problem)}.", field="body", why=problem
     )
-
-
-def _as_clause(problem: str) -> str:
-    text = problem.removeprefix("JSON is malformed: ").rstrip(".")
-    return text[:1].lower() + text[1:]
-
-
-def invalid_value(problem: str, inside: str = "", what: str = "field") -> InvalidRequest:
-    """Convert msgspec's error into an `InvalidRequest`.
-
-    `problem` reads ``Expected `int`, got `str` - at `$.message.token_count` ``. `inside` is the
-    path of the value that was decoded.
-    """
-    path = ""
-    where = _AT_PATH.search(problem)
-    if where:
-        path = where.group(1).removeprefix("$").lstrip(".")
-        problem = problem[: where.start()]
-    if inside:
-        path = f"{inside}.{path}" if path else inside
-    # If a key of an object is invalid, msgspec gives its path as `key` in `$.x`.
-    path = path.replace(_KEY_AT, "key")
-    unknown = _UNKNOWN_FIELD.match(problem) or _MISSING_FIELD.match(problem)
-    if unknown:
-        field = _shortened(f"{path}.{unknown.group(1)}" if path else unknown.group(1))
-        if problem.startswith("Object missing"):
-            return InvalidRequest(f"{field} is required.", field=field)
-        return InvalidRequest(
-            f"{field} is not a {what} of this request; check its spelling.", field=field
-        )
-    field = _shortened(path or "body")
-    return InvalidRequest(f"{field}: {_as_clause(problem).replace('`', '')}.", field=field)
-
-
-def _shortened(path: str) -> str:
-    return path if len(path) <= PATH_CHARACTERS_MAX else path[: PATH_CHARACTERS_MAX - 1] + "…"
 
 
 def parse_query(text: str, query_type: type[T]) -> T:
@@ -340,16 +269,6 @@ def typed(fields: dict[str, str], query_type: type[T]) -> T:
     if "format" in fields:
         check_format(fields["format"])
     return query
-
-
-def check_format(format: str, field: str = "format") -> None:
-    """Raise `InvalidRequest`, with the list of all formats, if there is no such format."""
-    if format not in formats.FORMATS:
-        raise InvalidRequest(
-            f"{field} must be one of {', '.join(formats.FORMATS)}.",
-            field=field,
-            formats=list(formats.FORMATS),
-        )
 
 
 @cache
@@ -487,130 +406,3 @@ def check_metadata(metadata: dict[str, Any], field: str, bytes_max: int) -> None
             field=field,
             bytes_max=bytes_max,
         )
-
-
-def text_message(data: msgspec.Raw) -> TextMessage | None:
-    """The message, if it is a role and a text. This takes a third of the time of
-    `parse_message`."""
-    if b'"content"' in bytes(data):
-        try:
-            return _TEXT.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            pass  # It has more than that, or it is wrong.
-    return None
-
-
-def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageBody:
-    """The message in the store's own shape. Without a format, the shape tells it. `field` is the
-    path of the message in the request; errors (`InvalidRequest`) start with it."""
-    body: MessageBody | None = None
-    problem = ""
-    if format is None or format == formats.PARTS:
-        try:
-            body = _OWN.decode(data)
-        except msgspec.ValidationError as error:
-            problem = str(error)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            pass  # The decoder below reports it.
-        else:
-            if format is not None or _has_types(body.parts):
-                return _with_checked_source(body) if body.source is not None else body
-    given = decode_inside(data, _ANY, field)
-    if not isinstance(given, dict):
-        raise InvalidRequest(f"{field} must be an object.", field=field)
-    own = msgspec.structs.asdict(_options(given, field)) | {"usage": take_usage(given, field)}
-    if format is None and _is_plain_text(given):
-        parts = [{"type": "text", "text": given["content"]}]
-        return MessageBody(given["role"], parts, given.get("metadata"), id=given.get("id"), **own)
-    try:
-        format = format or _detect_format(given)
-        if format == formats.PARTS:
-            if body is None:
-                raise invalid_value(problem, field)
-            return body
-        (read,) = formats.read(given, format)
-    except FormatError as error:
-        raise _error(error, field) from None
-    return MessageBody(read.role, read.parts, read.metadata, id=read.id, source=read.source, **own)
-
-
-def _has_types(parts: list[dict[str, Any]]) -> bool:
-    for part in parts:  # noqa: SIM110 - all() is slower, and every append needs this
-        if type(part.get("type")) is not str:
-            return False
-    return True
-
-
-def _is_plain_text(given: dict[str, Any]) -> bool:
-    """Whether a message is a role and a text, maybe with an id and metadata. The stored message
-    says all of it, in every format."""
-    content = given.get("content")
-    if not isinstance(content, str) or not _PLAIN.issuperset(given):
-        return False
-    for name, kind in (("id", str), ("metadata", dict)):
-        if name in given and not (isinstance(given[name], kind) and given[name]):
-            return False
-    role = given.get("role")
-    return isinstance(role, str) and role in _SPEAKERS
-
-
-def _detect_format(given: dict[str, Any]) -> str:
-    format = formats.recognise(given)
-    # The AI SDK gives messages an empty id if the app makes none.
-    return "ai-sdk" if format == formats.PARTS and given.get("id") == "" else format
-
-
-def _options(given: dict[str, Any], field: str) -> _Options:
-    """Take the store's own members out of a message."""
-    found = {name: given.pop(name) for name in _Options.__struct_fields__ if name in given}
-    try:
-        return msgspec.convert(found, _Options)
-    except msgspec.ValidationError as error:
-        raise invalid_value(str(error), field) from None
-
-
-def _with_checked_source(body: MessageBody) -> MessageBody:
-    """Keep the source of a message that was read from a store, if it still fits its parts."""
-    message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
-    if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
-        return body
-    return msgspec.structs.replace(body, source=None)
-
-
-def _error(error: FormatError, field: str) -> InvalidRequest:
-    text = str(error)
-    if error.field and text.startswith(error.field):
-        text = f"{field}.{text}"
-    return InvalidRequest(text, field=f"{field}.{error.field}" if error.field else field)
-
-
-def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
-    """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
-    there: Anthropic's and LangChain's do. Raises `InvalidRequest`."""
-    members = message_members(message)
-    if isinstance(usage := members.get("usage_metadata"), dict):
-        response = object_or_empty(members.get("response_metadata"))
-        model = response.get("model_name") or response.get("model") or response.get("model_id")
-        usage = {"model": model, **usage}
-    is_own = "stop_reason" in message
-    given = message.get("usage") if is_own else message.pop("usage", None)
-    if not isinstance(given, dict | None):
-        raise InvalidRequest(f"{field}.usage must be an object.", field=f"{field}.usage")
-    return given or (usage if isinstance(usage, dict) else None)
-
-
-def parse_usage(
-    usage: Mapping[str, Any], metadata: Mapping[str, Any], field: str
-) -> TokenUsage | None:
-    """The usage of a message; None if it has no count that is known. An answer is not refused for
-    that: its provider may count in a way of its own. Raises `InvalidRequest`."""
-    counts = read_counts(usage)
-    if not any(counts):
-        return None
-    if max(counts) > COUNT_MAX:
-        raise InvalidRequest(
-            f"{field}.usage has a count above {COUNT_MAX:,} tokens.", field=f"{field}.usage"
-        )
-    names = usage.get("model"), metadata.get("model")
-    model = next((name for name in names if isinstance(name, str) and name), "")
-    return TokenUsage(model[:MODEL_CHARACTERS_MAX], *counts)

@@ -5,9 +5,10 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from context_node.formats import FORMATS
-from context_node.state.api.fields import SEQ_MAX, Base, Budget, Count, ModelFamily
+from context_node.state.api.fields import Base, Budget, Count, ModelFamily
 from context_node.state.api.searches import NOTES_TOKENS_MAX
+from context_windows.formats import FORMATS
+from context_windows.preparation.fields import SEQ_MAX
 
 Limit = Annotated[int, Meta(ge=1, le=1000, description="Maximum number of messages.")]
 Format = Annotated[

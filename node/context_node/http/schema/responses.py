@@ -15,10 +15,7 @@ from context_node.state.api.fields import (
     Budget,
     Count,
     Instructions,
-    JsonObject,
     Overtaken,
-    Parent,
-    Parts,
     Revision,
     Seq,
     Siblings,
@@ -30,6 +27,7 @@ from context_node.state.api.fields import (
 from context_node.state.api.searches import RecallResult
 from context_node.state.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.state.shard.audit import Cause
+from context_windows.preparation.fields import JsonObject, Parent, Parts
 
 CONFIG_FIELDS = (
     *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),

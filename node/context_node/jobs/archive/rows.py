@@ -18,7 +18,7 @@ from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import Context, CopiedMessage, IdRow, exported_record
 from context_node.state.shard.erasures import ERASED_DIGEST, Erasure, redacted
-from context_node.state.window.preambles import encode_preamble
+from context_node.state.shard.preamble_changes import encode_preamble
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)

@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
-from context_node.messages.dictionary import DICTIONARY
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.file_state import HeldFile
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRow
 from context_node.storage.databases.tables import FORMAT_VERSION
+from context_windows.messages.dictionary import DICTIONARY
+from context_windows.window.ranges import Range
 
 FORMAT: Final = 1
 """The version of manifests and objects."""

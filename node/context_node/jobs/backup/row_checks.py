@@ -10,11 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.state.api.errors import Unprocessable
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.usage import MODELS_MAX
-from context_node.state.compaction.compactors import Run
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import (
     ACTIVE,
@@ -28,7 +26,10 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
 from context_node.state.shard.past_windows import read_rewrite
-from context_node.state.window.extents import (
+from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
+from context_windows.compaction.compactors import Run
+from context_windows.errors import Unprocessable
+from context_windows.window.extents import (
     BodyWithInfo,
     Edited,
     Extent,
@@ -40,13 +41,8 @@ from context_node.state.window.extents import (
     WithBody,
     restore_items,
 )
-from context_node.state.window.items import Item, info_decoder
-from context_node.state.window.preambles import (
-    NO_PREAMBLE,
-    Preamble,
-    decode_preamble,
-    encode_preamble,
-)
+from context_windows.window.items import Item, info_decoder
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 NUMBER_MAX: Final = 2**53 - 1
 """Maximum of versions, token counts and other numbers: every JSON reader and every database stores

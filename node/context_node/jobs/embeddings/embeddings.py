@@ -17,7 +17,7 @@ from context_node.jobs.summaries.calls import RunError
 from context_node.state.api.searches import Coverage
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import ContextMeta
-from context_node.state.window.ranges import Range
+from context_windows.window.ranges import Range
 
 RELATED_MAX: Final = 100
 """Number of messages that their vectors may add to a search."""

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, cast
 
 import apsw
 
-from context_node.state.window.ranges import Range
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import connect
+from context_windows.window.ranges import Range
 
 FILE_NAME: Final = "vectors.db"
 """In the data directory."""

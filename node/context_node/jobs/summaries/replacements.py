@@ -21,7 +21,6 @@ from typing import Any
 
 import msgspec
 
-from context_node import formats, tokens
 from context_node.admission.scheduler import in_thread_if
 from context_node.jobs.summaries.calls import (
     HttpCalls,
@@ -30,13 +29,14 @@ from context_node.jobs.summaries.calls import (
     decode_object,
 )
 from context_node.jobs.summaries.scheduler import CompactorRun
-from context_node.messages.parts import check_part, encode_json
-from context_node.messages.shapes import is_plain_json
-from context_node.messages.texts import plain_text
 from context_node.state.api.errors import Overloaded
-from context_node.state.api.requests import NewMessage
-from context_node.state.compaction.compactors import Summarize, Webhook
-from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
+from context_windows import formats, tokens
+from context_windows.compaction.compactors import Summarize, Webhook
+from context_windows.messages.parts import check_part, encode_json
+from context_windows.messages.shapes import is_plain_json
+from context_windows.messages.texts import plain_text
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
 
 # --- a summary by a model ------------------------------------------------------------------------
 

@@ -30,7 +30,6 @@ from context_node.jobs.summaries.replacements import (
 )
 from context_node.jobs.summaries.scheduler import CompactorRun, Key, Scheduler
 from context_node.state.api.errors import (
-    ApiError,
     ContextNotFound,
     ContextTombstoned,
     OutcomeUnknown,
@@ -38,9 +37,11 @@ from context_node.state.api.errors import (
     Unavailable,
     VersionConflict,
 )
-from context_node.state.api.requests import Compact, NewMessage
+from context_node.state.api.requests import Compact
 from context_node.state.api.results import Rewritten
-from context_node.state.compaction.compactors import Compactor, Summarize, Webhook
+from context_windows.compaction.compactors import Compactor, Summarize, Webhook
+from context_windows.errors import ApiError
+from context_windows.preparation.new_messages import NewMessage
 
 logger = logging.getLogger("contextstore.compactors")
 

@@ -26,19 +26,8 @@ from context_node.admission.scheduler import in_thread_if, next_slice
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.messages.parts import RESULT
-from context_node.state.api.errors import ApiError, accepted
+from context_node.state.api.errors import accepted
 from context_node.state.api.results import Begun
-from context_node.state.compaction.compactors import Compactor, next_run_ms
-from context_node.state.compaction.plan import Plan, is_above_trigger, resolve_ratios
-from context_node.state.compaction.selection import (
-    Choice,
-    choose_range,
-    first_gap,
-    items_in,
-    result_tokens_max,
-)
-from context_node.state.compaction.shortening import shorten
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import BeginRun, FailRun, Rules, StoredMessage
 from context_node.state.shard.context import (
@@ -50,10 +39,22 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.shard_state import Event
-from context_node.state.window.items import Item, info_decoder, live_item
-from context_node.state.window.ranges import Range, without
-from context_node.state.window.window import Window
 from context_node.storage.errors import StorageError
+from context_windows.compaction.compactors import Compactor, next_run_ms
+from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
+from context_windows.compaction.selection import (
+    Choice,
+    choose_range,
+    first_gap,
+    items_in,
+    result_tokens_max,
+)
+from context_windows.compaction.shortening import shorten
+from context_windows.errors import ApiError
+from context_windows.messages.parts import RESULT
+from context_windows.window.items import Item, info_decoder, live_item
+from context_windows.window.ranges import Range, without
+from context_windows.window.window import Window
 
 # --- contexts that wait --------------------------------------------------------------------------
 

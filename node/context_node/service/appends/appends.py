@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import reserve_memory
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.parts import encode_json
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader
@@ -44,8 +43,6 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import (
-    ApiError,
-    InvalidRequest,
     MessageNotFound,
     OutcomeUnknown,
     Overloaded,
@@ -54,7 +51,7 @@ from context_node.state.api.errors import (
     VersionGone,
     accepted,
 )
-from context_node.state.api.requests import Append, CallSettings, NewMessage, ReadWindow
+from context_node.state.api.requests import Append, CallSettings, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
 from context_node.state.api.views import WindowJson
 from context_node.state.apply.checks import check_active, model_basis, window_basis
@@ -69,8 +66,11 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.policies import first_config, recall_for, strategy_for
-from context_node.state.shard.prepared_messages import PreparedMessage
 from context_node.state.shard.shard_state import not_found
+from context_windows.errors import ApiError, InvalidRequest
+from context_windows.messages.parts import encode_json
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage
 
 logger = logging.getLogger("contextstore.service")
 

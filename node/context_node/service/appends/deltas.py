@@ -22,12 +22,27 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_node import formats, tokens
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
-from context_node.messages.file_stubs import STUB_CHARS, parse_stub
-from context_node.messages.parts import (
+from context_node.service.appends.appends import Appends, Retry
+from context_node.service.lookups import require_context
+from context_node.service.preparation import MessagePreparer, tools_in_force
+from context_node.service.routing import On, Operations, write
+from context_node.state.api.errors import TooLarge
+from context_node.state.api.requests import Delta
+from context_node.state.api.results import Appended
+from context_node.state.apply.checks import model_basis
+from context_node.state.apply.deltas import check_base
+from context_node.state.shard.commands import GrowMessage
+from context_node.state.shard.context import Context, IdRow, messages_budget
+from context_node.state.shard.message_ids import DIGEST_BYTES
+from context_node.state.shard.policies import strategy_for
+from context_node.state.shard.splices import find_splices
+from context_windows import formats, tokens
+from context_windows.errors import ApiError, InvalidRequest, Unprocessable
+from context_windows.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
+from context_windows.messages.file_stubs import STUB_CHARS, parse_stub
+from context_windows.messages.parts import (
     REASONING,
     TEXT,
     PartInfo,
@@ -36,26 +51,9 @@ from context_node.messages.parts import (
     part_kind,
     shown_part,
 )
-from context_node.service.appends.appends import Appends, Retry
-from context_node.service.lookups import require_context
-from context_node.service.preparation import (
-    MessagePreparer,
-    add_sent_beside,
-    count_bare,
-    tools_in_force,
-)
-from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import ApiError, InvalidRequest, TooLarge, Unprocessable
-from context_node.state.api.requests import Delta, NewMessage, Part
-from context_node.state.api.results import Appended
-from context_node.state.apply.checks import model_basis
-from context_node.state.apply.deltas import check_base
-from context_node.state.shard.commands import GrowMessage
-from context_node.state.shard.context import Context, IdRow, messages_budget
-from context_node.state.shard.message_ids import DIGEST_BYTES
-from context_node.state.shard.policies import strategy_for
-from context_node.state.shard.prepared_messages import PreparedMessage, prepare_message
-from context_node.state.shard.splices import find_splices
+from context_windows.preparation.costs import add_sent_beside, count_bare
+from context_windows.preparation.new_messages import NewMessage, Part
+from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 
 REVISIONS_BYTES_MAX = 16 << 20
 """Maximum size of the open messages that a node keeps. They take about twice that in memory."""

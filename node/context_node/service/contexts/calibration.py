@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import takewhile
 
-from context_node.formats.acceptance import model_named
-from context_node.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo
-from context_node.state.api.requests import NewMessage
 from context_node.state.shard.context import Context, calibration, calibration_max, extra_tokens
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.items import Item
-from context_node.tokens.vocabularies import ESTIMATES
+from context_windows.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo
+from context_windows.models.catalog import model_named
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.tokens.vocabularies import ESTIMATES
+from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
 """Providers' counts that differ by this many tokens, or by 2 %, from what is known change nothing.

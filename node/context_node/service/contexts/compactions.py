@@ -14,8 +14,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import in_slices, next_slice, reserve_memory
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
-from context_node.formats import PARTS
-from context_node.messages.parts import encode_json, shown_part
 from context_node.service.contexts.writes import Writes
 from context_node.service.lookups import (
     find_with_memory,
@@ -26,14 +24,12 @@ from context_node.service.preparation import MessagePreparer, count_preamble, to
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
-from context_node.state.api.errors import Overloaded, Unprocessable, accepted
+from context_node.state.api.errors import Overloaded, accepted
 from context_node.state.api.requests import Compact, PreviewPolicy
 from context_node.state.api.results import Rewritten
 from context_node.state.api.views import PolicyPreview, TrialResult
 from context_node.state.apply.checks import conflict, model_basis, window_basis
 from context_node.state.apply.switches import pinned_seqs
-from context_node.state.compaction.fitting import Replay
-from context_node.state.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_node.state.render import window_metadata
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import (
@@ -50,9 +46,14 @@ from context_node.state.shard.context import (
     opening_tokens,
 )
 from context_node.state.shard.policies import changed_configs, first_config
-from context_node.state.shard.prepared_messages import PreparedMessage
 from context_node.state.shard.shard_state import ShardState
-from context_node.state.window.items import (
+from context_windows.compaction.fitting import Replay
+from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_windows.errors import Unprocessable
+from context_windows.formats import PARTS
+from context_windows.messages.parts import encode_json, shown_part
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.items import (
     LIVE,
     SUMMARY,
     SYSTEM_ROLES,
@@ -61,8 +62,8 @@ from context_node.state.window.items import (
     info_decoder,
     live_item,
 )
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble
-from context_node.state.window.ranges import Range, merged, without
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.ranges import Range, merged, without
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""

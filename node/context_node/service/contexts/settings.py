@@ -20,15 +20,12 @@ from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, reserve_memory
 from context_node.cluster.replication.replica import Replica
-from context_node.formats.acceptance import model_named
-from context_node.messages.parts import encode_json
 from context_node.service.lookups import require_context, window_bytes
 from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
     MessagePreparer,
     count_policy,
     defaults_for,
-    defers,
     preamble_change,
     tools_in_force,
 )
@@ -39,15 +36,12 @@ from context_node.state.api.errors import (
     ArchiveUnavailable,
     PolicyDeleted,
     SettingsNeeded,
-    Unprocessable,
     accepted,
 )
 from context_node.state.api.requests import CallSettings, PutContext, ReadWindow
 from context_node.state.api.results import Put
 from context_node.state.apply.checks import model_basis, version_basis
 from context_node.state.apply.recounts import recounted_items
-from context_node.state.compaction.limits import limits_of
-from context_node.state.compaction.plan import Plan, is_due
 from context_node.state.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
 from context_node.state.shard.context import (
     ACTIVE,
@@ -58,10 +52,17 @@ from context_node.state.shard.context import (
     reconfigure,
 )
 from context_node.state.shard.policies import changed_configs, changed_metadata, first_config
-from context_node.state.window.items import MARKER
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, changed_preamble
-from context_node.state.window.window import Window
-from context_node.tokens import find_rates
+from context_node.state.shard.preamble_changes import changed_preamble
+from context_windows.compaction.limits import limits_of
+from context_windows.compaction.plan import Plan, is_due
+from context_windows.errors import Unprocessable
+from context_windows.messages.parts import encode_json
+from context_windows.models.catalog import model_named
+from context_windows.preparation.costs import defers
+from context_windows.tokens import find_rates
+from context_windows.window.items import MARKER
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.window import Window
 
 NO_CHANGE = PutContext()
 

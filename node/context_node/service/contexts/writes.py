@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import gather_all, reserve_memory
 from context_node.cluster.replication.local_history import patched_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.parts import encode_json
 from context_node.service.contexts.calibration import reported_extra
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.lookups import (
@@ -77,8 +76,9 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.extents import held_ranges
-from context_node.state.window.ranges import merged
+from context_windows.messages.parts import encode_json
+from context_windows.window.extents import held_ranges
+from context_windows.window.ranges import merged
 
 GENERATED_ID_BYTES = 30
 """Length of `random_id` and `derived_id`."""

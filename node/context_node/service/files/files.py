@@ -40,19 +40,9 @@ from context_node.jobs.backup.file_contents import (
     is_corrupt_file,
     read_content,
 )
-from context_node.messages.file_members import for_clients
-from context_node.messages.file_stubs import (
-    Speller,
-    Stub,
-    file_keys,
-    inline_bytes,
-    may_have_files,
-    split_at_stubs,
-)
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import (
-    ApiError,
     ContextNotFound,
     FileNotFound,
     OutcomeUnknown,
@@ -67,7 +57,17 @@ from context_node.state.shard.file_state import (
     StoreChunk,
     split_chunks,
 )
-from context_node.state.window.items import FileRef
+from context_windows.errors import ApiError
+from context_windows.messages.file_members import for_clients
+from context_windows.messages.file_stubs import (
+    Speller,
+    Stub,
+    file_keys,
+    inline_bytes,
+    may_have_files,
+    split_at_stubs,
+)
+from context_windows.window.items import FileRef
 
 logger = logging.getLogger("contextstore.files")
 

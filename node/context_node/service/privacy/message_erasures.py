@@ -20,13 +20,7 @@ from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.state.api.errors import (
-    ApiError,
-    ArchiveUnavailable,
-    ContextNotFound,
-    Overloaded,
-    accepted,
-)
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Overloaded, accepted
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
 from context_node.state.api.views import ContextView
@@ -48,8 +42,9 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.items import Item
 from context_node.storage.errors import StorageError
+from context_windows.errors import ApiError
+from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0
 """Maximum number of forks that an erasure lists, and maximum wait for the shards that have them."""

@@ -21,7 +21,7 @@ from context_node.state.apply.checks import check_seq
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.ranges import Range
+from context_windows.window.ranges import Range
 
 PAGE_BYTES_MAX = 8 << 20
 """Size of messages at which a page ends early. A page has at least one message."""

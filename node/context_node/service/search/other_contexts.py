@@ -35,7 +35,7 @@ from context_node.service.search.searches import (
     choose_contexts,
     joined_matches,
 )
-from context_node.state.api.errors import ApiError, ArchiveUnavailable
+from context_node.state.api.errors import ArchiveUnavailable
 from context_node.state.api.searches import Note, Notes
 from context_node.state.search import ranking
 from context_node.state.search.words import query_terms
@@ -44,9 +44,10 @@ from context_node.state.shard.commands import ShareContext
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.sharing import RecallScope, title_of
-from context_node.state.window.extents import Listed
-from context_node.state.window.notes import find_sentences, note_weight, words_in
-from context_node.state.window.ranges import merged
+from context_windows.errors import ApiError
+from context_windows.window.extents import Listed
+from context_windows.window.notes import find_sentences, note_weight, words_in
+from context_windows.window.ranges import merged
 
 PROBE_S = 1.0
 

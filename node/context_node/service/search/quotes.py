@@ -5,12 +5,12 @@ from typing import Any
 
 import msgspec
 
-from context_node import formats, tokens
-from context_node.messages.texts import plain_text
 from context_node.state.search.snippets import excerpt
 from context_node.state.shard.context import BodyRow, Config
-from context_node.state.window.blocks import CLOSING, NAME_CHARS_MAX, Quote, day_line, quote_line
-from context_node.state.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
+from context_windows import formats, tokens
+from context_windows.messages.texts import plain_text
+from context_windows.window.blocks import CLOSING, NAME_CHARS_MAX, Quote, day_line, quote_line
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
 """One quote takes at most this fraction of a block, so that a long message leaves room for

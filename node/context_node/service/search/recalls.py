@@ -2,7 +2,7 @@
 
     command = await recaller.with_candidates(replica, command, request)
 
-The state machine makes the block (`contexts/apply/recalls.py`). Invariant: a search that fails or
+The state machine makes the block (`state/apply/recalls.py`). Invariant: a search that fails or
 is late never fails the append. docs/design/search.md has the reasons.
 """
 
@@ -15,11 +15,9 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from context_node import tokens
 from context_node.admission.scheduler import in_slices, next_slice
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.texts import said_text
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
 from context_node.service.search.other_contexts import Asking, OtherContexts, source_scores
@@ -27,26 +25,29 @@ from context_node.service.search.quotes import INLINE_BYTES_MAX, Quoter, Said, r
 from context_node.service.search.scopes import peers_of
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import SPARE_CANDIDATES
-from context_node.state.api.errors import ApiError, ArchiveUnavailable
+from context_node.state.api.errors import ArchiveUnavailable
 from context_node.state.api.requests import Append
 from context_node.state.api.searches import Recall, RecallResult, Skipped
 from context_node.state.apply.recalls import is_worth_a_block, question_position
-from context_node.state.compaction.plan import Plan, free_tokens
 from context_node.state.search import ranking
 from context_node.state.shard.branches import Branch, count_in, seqs_in
 from context_node.state.shard.commands import AppendMessages, Candidates, Shared
 from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import recall_for
-from context_node.state.window.blocks import (
+from context_windows import tokens
+from context_windows.compaction.plan import Plan, free_tokens
+from context_windows.errors import ApiError
+from context_windows.messages.texts import said_text
+from context_windows.window.blocks import (
     NOTES_OPENING,
     OPENING,
     Place,
     Quote,
 )
-from context_node.state.window.extents import Listed, Recalled, held_ranges, shared_blocks
-from context_node.state.window.lists import list_tokens
-from context_node.state.window.ranges import merged
+from context_windows.window.extents import Listed, Recalled, held_ranges, shared_blocks
+from context_windows.window.lists import list_tokens
+from context_windows.window.ranges import merged
 
 logger = logging.getLogger("contextstore.recall")
 

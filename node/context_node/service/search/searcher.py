@@ -32,9 +32,9 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.prepared_rows import words_of
 from context_node.storage.databases.search_index import ROWS_PER_STEP
+from context_windows.window.ranges import Range
 
 ROWS_PER_WORD_MAX: Final = 10_000
 """Of the messages with one word in one shard, only this many of the newest are ranked."""

@@ -20,7 +20,6 @@ from context_node._native import hash_words
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
-from context_node.messages.texts import message_text
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, find_context, pause, require_context, same_context
 from context_node.service.positions import find_positions
@@ -37,7 +36,7 @@ from context_node.service.search.searcher import (
     match_words,
     word_weights,
 )
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.state.api.requests import ListContexts, Shown
 from context_node.state.api.searches import (
     Coverage,
@@ -62,8 +61,10 @@ from context_node.state.shard.context import (
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.sharing import title_of
-from context_node.state.window.items import timestamp
-from context_node.state.window.ranges import Range
+from context_windows.errors import Unprocessable
+from context_windows.messages.texts import message_text
+from context_windows.window.items import timestamp
+from context_windows.window.ranges import Range
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
 """Each shard searches its share of this many contexts, up to its own maximum: those with the newest

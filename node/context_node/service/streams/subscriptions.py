@@ -22,12 +22,9 @@ from typing import Any
 
 import msgspec
 
-from context_node import formats
 from context_node.admission.streams import StreamMemory
 from context_node.cluster.replication.local_history import hot_history, hot_rows
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.file_stubs import SIGN, may_have_files
-from context_node.messages.parts import encode_json
 from context_node.service.history import HistoryReader, with_patches
 from context_node.state.api.errors import CursorAhead, Unavailable
 from context_node.state.api.views import Frame
@@ -36,7 +33,10 @@ from context_node.state.shard.context import BodyRow, Context, ContextMeta
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.open_messages import FOLLOWER_BYTES_MAX, FOLLOWERS_MAX
 from context_node.state.shard.shard_state import Event
-from context_node.state.window.items import info_decoder
+from context_windows import formats
+from context_windows.messages.file_stubs import SIGN, may_have_files
+from context_windows.messages.parts import encode_json
+from context_windows.window.items import info_decoder
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 256 << 10

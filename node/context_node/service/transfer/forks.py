@@ -23,8 +23,6 @@ from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.jobs.backup.copies import ContextCopy, chunks, meta_upto, new_window
 from context_node.jobs.backup.row_checks import message_id
-from context_node.messages.parts import encode_json
-from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.service.files.files import Files
 from context_node.service.lookups import describe_context, find_context, find_with_memory
 from context_node.service.preparation import tools_in_force
@@ -33,7 +31,6 @@ from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.state.api.errors import (
-    ApiError,
     ContextExists,
     ContextNotFound,
     FileNotFound,
@@ -47,7 +44,6 @@ from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
 from context_node.state.api.views import ContextView
 from context_node.state.apply.checks import check_basis, check_seq, model_basis
 from context_node.state.apply.loads import INTERRUPTED, exists
-from context_node.state.compaction.explanations import first_change
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import KeyUse, StoredMessage, key_use
@@ -64,11 +60,16 @@ from context_node.state.shard.erasures import omitted
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
+from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.sharing import Sharing
-from context_node.state.window.extents import Extent, WithBody, without_shared
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, encode_preamble
-from context_node.state.window.ranges import without
+from context_windows.compaction.explanations import first_change
+from context_windows.errors import ApiError
+from context_windows.messages.parts import encode_json
+from context_windows.messages.rewrites import Rewrite, with_rewrite
+from context_windows.window.extents import Extent, WithBody, without_shared
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.ranges import without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500

@@ -16,7 +16,6 @@ from hashlib import sha256
 import zstandard
 from msgspec.structs import replace
 
-from context_node import tokens
 from context_node.admission.scheduler import next_slice, reserve_memory, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
@@ -36,7 +35,7 @@ from context_node.jobs.backup.row_checks import (
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import Stale, Unprocessable, accepted
+from context_node.state.api.errors import Stale, accepted
 from context_node.state.api.views import ContextView
 from context_node.state.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.state.shard.audit import NO_ACTOR, Actor
@@ -52,12 +51,14 @@ from context_node.state.shard.loads import (
     RowBatch,
 )
 from context_node.state.shard.message_ids import is_id_digest
-from context_node.state.window.extents import BodyWithInfo, Edited, Unchanged
-from context_node.state.window.items import info_decoder
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble
 from context_node.storage.databases.packing import unpack, unpacked_bytes
 from context_node.storage.databases.rows import decode_result
 from context_node.storage.databases.state_store import NAME_BYTES, name_hash
+from context_windows import tokens
+from context_windows.errors import Unprocessable
+from context_windows.window.extents import BodyWithInfo, Edited, Unchanged
+from context_windows.window.items import info_decoder
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 MESSAGE_BYTES_MAX = 64 << 20
 """Maximum size of a message after decompression."""

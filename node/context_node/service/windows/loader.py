@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.parts import RESULT
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import tools_in_force
 from context_node.service.windows.past_windows import PastWindows
@@ -30,19 +29,20 @@ from context_node.state.apply.pins import UNIT_REACH, find_unit, newest_callers,
 from context_node.state.apply.recounts import recounted_items
 from context_node.state.apply.rewrites import restored_item
 from context_node.state.apply.switches import pinned_seqs, told_ranges, whole_messages
-from context_node.state.compaction.explanations import first_change
-from context_node.state.compaction.fitting import Fitting
-from context_node.state.compaction.limits import limits_of
-from context_node.state.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import FoundCall, NewHead, Recount, StoredMessage
 from context_node.state.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
-from context_node.state.window.extents import Extent, held_ranges, restore_items, to_extents
-from context_node.state.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
-from context_node.state.window.preambles import Preamble
-from context_node.state.window.ranges import Range, merged, without
-from context_node.state.window.units import opens_call
-from context_node.state.window.window import Window
+from context_windows.compaction.explanations import first_change
+from context_windows.compaction.fitting import Fitting
+from context_windows.compaction.limits import limits_of
+from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_windows.messages.parts import RESULT
+from context_windows.window.extents import Extent, held_ranges, restore_items, to_extents
+from context_windows.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
+from context_windows.window.preambles import Preamble
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.units import opens_call
+from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
 """Size of the messages on each side of a message at which the search for its unit ends."""

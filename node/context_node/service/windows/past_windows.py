@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
 from context_node.cluster.replication.replica import Replica
-from context_node.messages.rewrites import Rewrite
 from context_node.service.history import HistoryReader
 from context_node.service.windows.refills import (
     NewestMessages,
@@ -24,9 +23,6 @@ from context_node.service.windows.refills import (
     without_replaced_entries,
 )
 from context_node.state.api.errors import VersionConflict, VersionGone
-from context_node.state.compaction.explanations import first_change
-from context_node.state.compaction.limits import Limits
-from context_node.state.compaction.plan import Plan, share
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta
@@ -40,7 +36,11 @@ from context_node.state.shard.past_windows import (
     whole_extents,
 )
 from context_node.state.shard.shard_state import not_found
-from context_node.state.window.extents import (
+from context_windows.compaction.explanations import first_change
+from context_windows.compaction.limits import Limits
+from context_windows.compaction.plan import Plan, share
+from context_windows.messages.rewrites import Rewrite
+from context_windows.window.extents import (
     Edited,
     Extent,
     Summary,
@@ -49,22 +49,22 @@ from context_node.state.window.extents import (
     restore_items,
     to_extents,
 )
-from context_node.state.window.items import (
+from context_windows.window.items import (
     SUMMARY,
     are_alone,
     info_decoder,
     live_item,
     recent_info,
 )
-from context_node.state.window.ranges import Range, merged, without
-from context_node.state.window.tombstones import (
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.tombstones import (
     mark_erased_results,
     with_returned,
     with_revision,
     without_messages,
     without_tombstones,
 )
-from context_node.state.window.window import Window
+from context_windows.window.window import Window
 
 MESSAGES_PER_READ = 16
 PROMPT_MESSAGES_PER_READ = 4

@@ -13,14 +13,14 @@ from typing import NamedTuple
 
 from context_node.admission.scheduler import next_slice
 from context_node.state.apply.erasures import RETURNING_BYTES_MAX
-from context_node.state.compaction.limits import Limits
-from context_node.state.compaction.plan import Plan
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.past_windows import RewriteRecord
-from context_node.state.window.extents import Extent, Listed, Summary, held_ranges
-from context_node.state.window.items import stored_tokens
-from context_node.state.window.ranges import Range, without
+from context_windows.compaction.limits import Limits
+from context_windows.compaction.plan import Plan
+from context_windows.window.extents import Extent, Listed, Summary, held_ranges
+from context_windows.window.items import stored_tokens
+from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
 """A refill looks for an earlier window among the newest messages that cost this many budgets, and

@@ -32,18 +32,18 @@ from typing import Any, NamedTuple
 import msgspec
 import zstandard
 
-from context_node import formats
 from context_node.admission.scheduler import in_thread, next_slice
-from context_node.messages.file_members import for_clients
-from context_node.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
 from context_node.state.api.views import WindowMetadata
 from context_node.state.render import preamble_settings, render_window
 from context_node.state.shard.context import Epoch
-from context_node.state.window.items import Item
-from context_node.state.window.preambles import Preamble
-from context_node.tokens.counting import may_block
-from context_node.tokens.media import measure
+from context_windows import formats
+from context_windows.messages.file_members import for_clients
+from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
+from context_windows.tokens.counting import may_block
+from context_windows.tokens.media import measure
+from context_windows.window.items import Item
+from context_windows.window.preambles import Preamble
 
 SLICE_BYTES = 48 * 1024
 """Size of the messages that are rendered before other requests run: about 3 ms."""

@@ -27,8 +27,6 @@ from context_node.admission.scheduler import (
     reserve_memory,
 )
 from context_node.cluster.replication.replica import Replica
-from context_node.formats.acceptance import model_named, plain_name
-from context_node.messages.rewrites import Rewrite
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,
@@ -42,18 +40,10 @@ from context_node.service.windows.checkpoints import SEPARATOR, Checkpoints, rea
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.state.api.errors import (
-    ContextNotFound,
-    Unprocessable,
-    VersionConflict,
-    VersionGone,
-)
+from context_node.state.api.errors import ContextNotFound, VersionConflict, VersionGone
 from context_node.state.api.requests import ReadWindow
 from context_node.state.api.views import Explained, WindowJson, WindowMetadata
 from context_node.state.apply.recounts import recounted_item
-from context_node.state.compaction.explanations import Explanation
-from context_node.state.compaction.fitting import Fitting, fit
-from context_node.state.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_node.state.render import window_metadata
 from context_node.state.shard.commands import Defaults
 from context_node.state.shard.context import (
@@ -68,9 +58,17 @@ from context_node.state.shard.context import (
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import spans
 from context_node.state.shard.past_windows import RewriteRecord, read_rewrite
-from context_node.state.window.items import FILE_WEIGHT_DIVISOR, MARKER, Item
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
-from context_node.state.window.window import Window
+from context_node.state.shard.preamble_changes import PreambleInfo
+from context_windows.compaction.explanations import Explanation
+from context_windows.compaction.fitting import Fitting, fit
+from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
+from context_windows.errors import Unprocessable
+from context_windows.messages.rewrites import Rewrite
+from context_windows.models.catalog import model_named
+from context_windows.models.names import plain_name
+from context_windows.window.items import FILE_WEIGHT_DIVISOR, MARKER, Item
+from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
 """Larger windows are fitted to another budget in a thread: it takes up to 0.3 s."""

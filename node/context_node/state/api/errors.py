@@ -5,39 +5,9 @@ An error has a stable code, a sentence that says what to do, and details.
 """
 
 from collections.abc import Mapping
-from typing import Any
 
 from context_node.state.api.results import CommandResult, ErrorResult
-
-
-class ApiError(Exception):
-    """An expected error. `code` is stable, in snake_case; `message` says what to do; `details`
-    can be encoded as JSON."""
-
-    code = "refused"
-
-    def __init__(self, message: str, **details: Any) -> None:
-        super().__init__(message)
-        self.message = message
-        self.details: Mapping[str, Any] = details
-
-
-class InvalidRequest(ApiError):
-    """A field has an invalid value. `details["field"]` is its path."""
-
-    code = "invalid_request"
-
-
-class Unprocessable(ApiError):
-    """The request is well-formed but impossible for this context."""
-
-    code = "unprocessable"
-
-
-class InvalidPolicy(ApiError):
-    """A policy has an unknown strategy, or an unknown or invalid config field."""
-
-    code = "invalid_policy"
+from context_windows.errors import ApiError
 
 
 class ContextNotFound(ApiError):

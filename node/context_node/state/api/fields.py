@@ -1,11 +1,10 @@
 """The types of single fields of requests and responses, with their limits."""
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from msgspec import Meta
 
-SEQ_MAX = 2**53 - 1
-"""Largest integer that every JSON parser preserves. No seq or version gets close to it."""
+from context_windows.preparation.fields import SEQ_MAX, JsonObject
 
 RETENTION_PATTERN = r"^(forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5})$"
 RETENTION_UNITS = (
@@ -31,55 +30,22 @@ Budget = Annotated[
     int, Meta(ge=1, le=10_000_000, description="Maximum size of the window in tokens.")
 ]
 Ratio = Annotated[float, Meta(gt=0, le=1)]
-Tokens = Annotated[int, Meta(ge=0, le=10_000_000)]
-JsonObject = dict[str, Any]
 Timestamp = Annotated[
     str,
     Meta(
         extra_json_schema={"format": "date-time"}, description="RFC 3339, UTC, with milliseconds."
     ),
 ]
-MetadataObject = Annotated[JsonObject, Meta(description="Any JSON object, at most 16 KiB.")]
-PART = {"$ref": "#/components/schemas/Part"}
-"""The schema of a part in the OpenAPI document. Parts are decoded as plain objects, to keep all
-their fields."""
-Parts = Annotated[
-    list[JsonObject],
-    Meta(
-        description="Objects with a string `type`, stored unchanged.",
-        extra_json_schema={"x-items": PART},
-    ),
-]
-MessageId = Annotated[
-    str,
-    Meta(
-        min_length=1,
-        max_length=256,
-        description="Optional id from the client. The same id is never appended twice.",
-    ),
-]
 MessageName = (
     Annotated[int, Meta(ge=0, le=SEQ_MAX)] | Annotated[str, Meta(min_length=1, max_length=256)]
 )
 """The seq or the id of a message."""
-Parent = Annotated[
-    int,
-    Meta(
-        ge=0,
-        le=SEQ_MAX,
-        description="The seq of the message that this one follows, 0 for none. It is absent if "
-        "that is the seq before its own.",
-    ),
-]
 Siblings = Annotated[
     dict[str, list[int]],
     Meta(
         description="By seq, for the messages of the page that have alternatives: the seqs of all "
         "messages with the same parent, oldest first."
     ),
-]
-Role = Annotated[
-    str, Meta(min_length=1, max_length=32, extra_json_schema={"pattern": "^[a-z_]{1,32}$"})
 ]
 
 

@@ -11,11 +11,7 @@ import msgspec
 
 from context_node.state.api.fields import Count
 from context_node.state.api.searches import Recall
-from context_node.state.api.usage import TokenUsage
-
-Part = Mapping[str, Any]
-"""A JSON object with a string `type`, kept exactly as received."""
-
+from context_windows.preparation.new_messages import NewMessage
 
 TOKEN_BUDGET_MAX = 10_000_000
 
@@ -24,41 +20,6 @@ MessageName = int | str
 Shown = Literal["active", "visible", "all"] | int
 """The messages that a read shows: the active branch, those of it that are not hidden, all, or the
 newest branch through a seq."""
-
-
-class NewMessage(msgspec.Struct, frozen=True, gc=False):
-    """A message to append."""
-
-    role: str
-    """1–32 characters of `[a-z_]`."""
-    parts: Sequence[Part]
-    """`parts.check_part` has accepted each. Only a tombstone has none."""
-    metadata: Mapping[str, Any] = {}
-    token_count: int | None = None
-    """The client's count for the whole message, [0, 10_000_000]. Overrides the server's count."""
-    id: str | None = None
-    """The client's name for the message. Makes a retry safe without a time limit (H4)."""
-    pinned: bool = False
-    """Keeps the message's unit in the window (W3)."""
-    source: Mapping[str, Any] | None = None
-    """How the client's SDK wrote the message, if not as parts; see `formats.Incoming`."""
-    window_version: int | None = None
-    """The version of the window that the model answered with this message."""
-    open: bool = False
-    """Whether a message with the same id may replace this one while it is the newest."""
-    usage: TokenUsage | None = None
-    """What the provider counted for the response that had this message."""
-    billed_tokens: int = 0
-    """The input tokens of `usage`, if they may be those of one window; else 0."""
-    at_ms: int = 0
-    """When it was written, if the client says so; in Unix milliseconds."""
-    seq: int | None = None
-    parent: int | None = None
-    """Both as a read has returned them, if the message is a copy; see `service.appends`."""
-    file_key: str = ""
-    """The key of the stubs in the message, if it has files; see `file_stubs`."""
-    hidden: bool = False
-    """Whether it is only for the history, not for the model."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):

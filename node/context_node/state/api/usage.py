@@ -2,40 +2,12 @@
 
 from typing import Final
 
-import msgspec
-
-COUNT_MAX: Final = 1_000_000_000
-"""Maximum of each count of one message. The sum over a whole history then fits in 63 bits."""
-
-MODEL_CHARACTERS_MAX: Final = 256
+from context_windows.formats.usage import TokenUsage
 
 MODELS_MAX: Final = 32
 """Number of models that a context sums apart. Further ones are summed as `OTHER_MODELS`."""
 
 OTHER_MODELS: Final = "other"
-UNKNOWN_MODEL: Final = "unknown"
-
-
-class TokenUsage(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The counts of one response, or a sum of them. They mean the same for every provider."""
-
-    model: str
-    """Empty until the message is prepared, if the client did not name it."""
-    input_tokens: int = 0
-    """All that the model read, with the tokens of the cache."""
-    output_tokens: int = 0
-    """All that it wrote, with its reasoning."""
-    cache_read_tokens: int = 0
-    cache_write_tokens: int = 0
-    reasoning_tokens: int = 0
-
-    @property
-    def counts(self) -> tuple[int, ...]:
-        return msgspec.structs.astuple(self)[1:]
-
-    def as_json(self) -> bytes:
-        """The `usage` of a stored message."""
-        return msgspec.json.encode(msgspec.structs.asdict(self))
 
 
 Sums = tuple[TokenUsage, ...]

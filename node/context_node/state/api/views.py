@@ -11,13 +11,11 @@ from typing import Annotated, Any, Literal, NamedTuple
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from context_node.messages.rewrites import Rewrite
 from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
     Count,
     Instructions,
-    JsonObject,
     Ranges,
     Retention,
     Seq,
@@ -26,6 +24,9 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import Recall
+from context_windows.compaction.explanations import State
+from context_windows.messages.rewrites import Rewrite
+from context_windows.preparation.fields import JsonObject
 
 
 def shown_setting(json: bytes) -> Any:
@@ -174,29 +175,6 @@ class Segment(msgspec.Struct, frozen=True):
     type: Literal["live", "summary", "gap"]
     from_seq: Seq
     to_seq: Seq
-
-
-State = Literal[
-    "here",
-    "shortened",
-    "cleared",
-    "partial",
-    "recalled",
-    "summarized",
-    "skipped",
-    "evicted",
-    "replaced",
-    "blank",
-    "unknown",
-    "other_branch",
-    "hidden",
-]
-"""`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
-result, long arguments or media) and `partial` (without some of its parts) are in the window. A
-block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
-`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
-`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
-active branch does not have those in `other_branch`, and a user has taken out the `hidden` ones."""
 
 
 class Explained(msgspec.Struct, frozen=True):

@@ -12,10 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
-from context_node.messages.rewrites import is_overtaken
-from context_node.messages.texts import said_text
-from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.errors import Stale
 from context_node.state.api.results import Appended
 from context_node.state.api.usage import add_usage
 from context_node.state.apply.archive_positions import bring_back
@@ -33,8 +30,6 @@ from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.state.apply.withdrawals import check_not_withdrawn
-from context_node.state.compaction.lists import without_entries
-from context_node.state.compaction.plan import compact
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.state.shard.context import (
@@ -54,9 +49,15 @@ from context_node.state.shard.message_ids import (
 )
 from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.policies import first_config
-from context_node.state.shard.prepared_messages import PreparedMessage
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
-from context_node.state.window.items import (
+from context_windows.compaction.lists import without_entries
+from context_windows.compaction.plan import compact
+from context_windows.errors import Unprocessable
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
+from context_windows.messages.rewrites import is_overtaken
+from context_windows.messages.texts import said_text
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.items import (
     MARKER,
     SYSTEM_ROLES,
     Info,
@@ -66,9 +67,9 @@ from context_node.state.window.items import (
     live_item,
     timestamp,
 )
-from context_node.state.window.tombstones import with_revision
-from context_node.state.window.units import link
-from context_node.state.window.window import Window
+from context_windows.window.tombstones import with_revision
+from context_windows.window.units import link
+from context_windows.window.window import Window
 
 QUESTIONS_MAX = 8
 """Number of the newest questions whose versions a context remembers, revision 1."""

@@ -13,20 +13,15 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT
-from context_node.state.api.errors import (
-    ContextTombstoned,
-    MessageNotFound,
-    Stale,
-    Unprocessable,
-    VersionConflict,
-)
-from context_node.state.compaction.plan import WINDOW_BYTES_MAX
+from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Stale, VersionConflict
 from context_node.state.shard.commands import AppendMessages, Basis, SwitchBranch
 from context_node.state.shard.context import ACTIVE, Config, Context, ContextMeta
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.items import SYSTEM_ROLES
-from context_node.state.window.window import Window
+from context_windows.compaction.plan import WINDOW_BYTES_MAX
+from context_windows.errors import Unprocessable
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.items import SYSTEM_ROLES
+from context_windows.window.window import Window
 
 WAITING_CALLS_MAX = 1_000
 """Maximum number of a context's tool calls that wait for their results, revision 1."""

@@ -23,8 +23,6 @@ from context_node.state.apply.files import drop_files
 from context_node.state.apply.patched_metadata import clear_row
 from context_node.state.apply.recounts import by_item, recounted_item, upper_bound
 from context_node.state.apply.rewrites import restored_item
-from context_node.state.compaction.lists import without_lists
-from context_node.state.compaction.plan import Plan, compact
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import REWRITES_MAX, Found, StoredRows
 from context_node.state.shard.commands import EraseMessage, Recount, StoredMessage
@@ -37,8 +35,10 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_node.state.window.blocks import without_blocks
-from context_node.state.window.extents import (
+from context_windows.compaction.lists import without_lists
+from context_windows.compaction.plan import Plan, compact
+from context_windows.window.blocks import without_blocks
+from context_windows.window.extents import (
     Edited,
     Extent,
     Listed,
@@ -49,7 +49,7 @@ from context_node.state.window.extents import (
     restore_items,
     to_extents,
 )
-from context_node.state.window.items import (
+from context_windows.window.items import (
     LIVE,
     MARKER,
     SUMMARY,
@@ -57,9 +57,9 @@ from context_node.state.window.items import (
     Item,
     info_decoder,
 )
-from context_node.state.window.ranges import Range, merged, without
-from context_node.state.window.tombstones import with_returned, without_messages
-from context_node.state.window.window import joined
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.tombstones import with_returned, without_messages
+from context_windows.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20
 """Size of messages at which no more return to a window, regardless of the budget."""

@@ -18,7 +18,7 @@ from context_node.state.shard.file_state import (
     chunk_count,
 )
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
-from context_node.state.window.items import FileRef
+from context_windows.window.items import FileRef
 
 INTERRUPTED = "The upload of a file was interrupted, and nothing was written; retry."
 

@@ -7,7 +7,7 @@ has not read B, so the window is A, the answer, B. The history keeps the order o
 import msgspec
 
 from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.window.items import LIVE, MARKER, SYSTEM_ROLES
+from context_windows.window.items import LIVE, MARKER, SYSTEM_ROLES
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:

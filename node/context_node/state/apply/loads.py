@@ -14,7 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import ContextExists, Stale, Unavailable, Unprocessable
+from context_node.state.api.errors import ContextExists, Stale, Unavailable
 from context_node.state.api.results import Done, Put
 from context_node.state.apply import rewrites
 from context_node.state.apply.appends import note_question
@@ -23,7 +23,6 @@ from context_node.state.apply.files import end_upload
 from context_node.state.apply.patched_metadata import put_rows
 from context_node.state.apply.pins import UNIT_REACH
 from context_node.state.apply.recounts import upper_bound
-from context_node.state.compaction.plan import NOTHING, compact
 from context_node.state.shard.changes import Found, LoadedBatch, StoredRows
 from context_node.state.shard.commands import (
     EraseMessage,
@@ -47,10 +46,13 @@ from context_node.state.shard.loads import (
 )
 from context_node.state.shard.past_windows import restored_record, rewrite_record
 from context_node.state.shard.policies import parse_policy
+from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
-from context_node.state.window.items import LIVE
-from context_node.state.window.preambles import NO_PREAMBLE, decode_preamble
+from context_windows.compaction.plan import NOTHING, compact
+from context_windows.errors import Unprocessable
+from context_windows.window.items import LIVE
+from context_windows.window.preambles import NO_PREAMBLE
 
 INTERRUPTED = "The copy of the context was interrupted, and nothing was created; retry."
 

@@ -4,7 +4,6 @@ large preamble (S1)."""
 from collections.abc import Sequence
 
 from context_node.state.apply.late_answers import unread_question
-from context_node.state.compaction.plan import free_tokens
 from context_node.state.shard.commands import (
     AppendMessages,
     Command,
@@ -30,9 +29,10 @@ from context_node.state.shard.context import (
     ContextMeta,
     messages_budget,
 )
-from context_node.state.shard.prepared_messages import PreparedMessage
 from context_node.state.shard.shard_state import ShardState
-from context_node.state.window.window import Window
+from context_windows.compaction.plan import free_tokens
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.window import Window
 
 WindowCommand = (
     AppendMessages

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import ApiError, Unavailable, to_result
+from context_node.state.api.errors import Unavailable, to_result
 from context_node.state.api.results import CommandResult, Done, Put
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
@@ -114,6 +114,7 @@ from context_node.state.shard.policies import (
     merge_patch,
     numbered_policy,
 )
+from context_node.state.shard.preamble_changes import changed_preamble
 from context_node.state.shard.retention import ForgetKeys, WatchRetention, watched
 from context_node.state.shard.shard_state import (
     CommandOutcome,
@@ -121,8 +122,9 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_node.state.window.preambles import NO_PREAMBLE, changed_preamble
-from context_node.state.window.window import Window
+from context_windows.errors import ApiError
+from context_windows.window.preambles import NO_PREAMBLE
+from context_windows.window.window import Window
 
 
 class Machine(ShardState):

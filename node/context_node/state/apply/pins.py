@@ -9,19 +9,20 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from context_node.messages.parts import CALL, CALL_AND_RESULT
-from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.errors import Stale
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_active, check_seq
 from context_node.state.apply.rewrites import finish_rewrite, restored_item
-from context_node.state.compaction.plan import compact
 from context_node.state.shard.commands import PinMessage, StoredMessage
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
-from context_node.state.window.items import LIVE, MARKER, Item, edited, info_decoder
-from context_node.state.window.units import Unit, is_undisturbed, link
-from context_node.state.window.window import Window, joined
+from context_windows.compaction.plan import compact
+from context_windows.errors import Unprocessable
+from context_windows.messages.parts import CALL, CALL_AND_RESULT
+from context_windows.window.items import LIVE, MARKER, Item, edited, info_decoder
+from context_windows.window.units import Unit, is_undisturbed, link
+from context_windows.window.window import Window, joined
 
 
 def pin(state: ShardState, command: PinMessage) -> CommandOutcome:

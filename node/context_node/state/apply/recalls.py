@@ -9,9 +9,10 @@ from collections.abc import Sequence, Set
 
 from msgspec.structs import replace
 
-from context_node.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_node.state.api.searches import RecallResult, skipped
-from context_node.state.compaction.plan import (
+from context_node.state.shard.commands import Candidates, Shared
+from context_node.state.shard.context import Context, ContextMeta
+from context_windows.compaction.plan import (
     Outcome,
     Plan,
     compact,
@@ -19,10 +20,9 @@ from context_node.state.compaction.plan import (
     room_for_block,
     share,
 )
-from context_node.state.shard.commands import Candidates, Shared
-from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.shard.prepared_messages import PreparedMessage
-from context_node.state.window.blocks import (
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.blocks import (
     Place,
     Quote,
     block_item,
@@ -30,8 +30,8 @@ from context_node.state.window.blocks import (
     quoted_seqs,
     with_block,
 )
-from context_node.state.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
-from context_node.state.window.window import Window
+from context_windows.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
+from context_windows.window.window import Window
 
 BLOCK_SHARE_MAX = 0.75
 """Maximum share of a new block in the room that the floor leaves. The rest is for the latest turns,

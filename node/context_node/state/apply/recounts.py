@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_node.messages.parts import encode_json
 from context_node.state.shard.commands import Recount
-from context_node.state.window.items import (
+from context_windows.messages.parts import encode_json
+from context_windows.window.items import (
     LIVE,
     RECALLED,
     SUMMARY,
@@ -15,8 +15,8 @@ from context_node.state.window.items import (
     list_item,
     recounted_summary,
 )
-from context_node.state.window.lists import recounted_entries
-from context_node.state.window.units import discounted
+from context_windows.window.lists import recounted_entries
+from context_windows.window.units import discounted
 
 
 def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:

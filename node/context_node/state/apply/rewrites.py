@@ -12,15 +12,10 @@ from typing import Any
 
 import msgspec
 
-from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import Begun, CommandResult, Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_active, check_version, conflict
 from context_node.state.apply.recounts import recounted_item
-from context_node.state.compaction.compactors import GIVE_UP_FAILURES, begun, failed, next_run_ms
-from context_node.state.compaction.fitting import fit
-from context_node.state.compaction.lists import without_entries, without_lists
-from context_node.state.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
 from context_node.state.shard.branches import seqs_in
 from context_node.state.shard.commands import (
     BeginRun,
@@ -31,19 +26,24 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import Context, extra_tokens
 from context_node.state.shard.hiding import Hiding
-from context_node.state.shard.prepared_messages import PreparedMessage
 from context_node.state.shard.shard_state import (
     CommandOutcome,
     ShardState,
     compaction_event,
 )
-from context_node.state.window.blocks import (
+from context_windows.compaction.compactors import GIVE_UP_FAILURES, begun, failed, next_run_ms
+from context_windows.compaction.fitting import fit
+from context_windows.compaction.lists import without_entries, without_lists
+from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
+from context_windows.errors import Unprocessable
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.blocks import (
     is_copy_of_block,
     without_blocks,
     without_stale_blocks,
 )
-from context_node.state.window.extents import held_ranges, to_extents
-from context_node.state.window.items import (
+from context_windows.window.extents import held_ranges, to_extents
+from context_windows.window.items import (
     LIST,
     LIVE,
     MARKER,
@@ -54,9 +54,9 @@ from context_node.state.window.items import (
     position_after,
     summary_item,
 )
-from context_node.state.window.ranges import Spans, merged, without
-from context_node.state.window.tombstones import mark_erased_results
-from context_node.state.window.units import (
+from context_windows.window.ranges import Spans, merged, without
+from context_windows.window.tombstones import mark_erased_results
+from context_windows.window.units import (
     Links,
     find_provider_summary,
     is_undisturbed,
@@ -64,7 +64,7 @@ from context_node.state.window.units import (
     opens_call,
     waiting_calls,
 )
-from context_node.state.window.window import Window, joined
+from context_windows.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:

@@ -13,11 +13,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import Stale, Unprocessable
+from context_node.state.api.errors import Stale
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_guards
-from context_node.state.compaction.plan import Outcome, compact
 from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.state.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.state.shard.context import Context, ContextMeta
@@ -27,8 +26,10 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_node.state.window.blocks import with_shared_blocks
-from context_node.state.window.extents import (
+from context_windows.compaction.plan import Outcome, compact
+from context_windows.errors import Unprocessable
+from context_windows.window.blocks import with_shared_blocks
+from context_windows.window.extents import (
     BodyWithInfo,
     Edited,
     Extent,
@@ -36,9 +37,9 @@ from context_node.state.window.extents import (
     held_ranges,
     restore_items,
 )
-from context_node.state.window.items import LIVE, SUMMARY, Item, recent_info
-from context_node.state.window.ranges import Range, merged, without
-from context_node.state.window.window import Window
+from context_windows.window.items import LIVE, SUMMARY, Item, recent_info
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.window import Window
 
 
 class Switch(NamedTuple):

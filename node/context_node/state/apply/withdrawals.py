@@ -7,11 +7,11 @@ state of its shard, so no failure loses it. `service/windows/withdrawals.py` car
 from msgspec.structs import replace
 
 from context_node.state.api.errors import Stale
-from context_node.state.compaction.plan import NOTHING
 from context_node.state.shard.commands import ShareContext, Shared, WithdrawQuotes
 from context_node.state.shard.context import Context
 from context_node.state.shard.shard_state import Event, ShardState, compaction_event
 from context_node.state.shard.sharing import Withdrawal
+from context_windows.compaction.plan import NOTHING
 
 
 def share(state: ShardState, command: ShareContext) -> None:

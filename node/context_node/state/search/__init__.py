@@ -3,6 +3,6 @@
     found = words.stems(message_text(body))           # what the index has of a message
     wanted = words.query_words("Which trains?")       # ["which", "train"]
 
-`storage/state/search_index.py` stores the words, and `service/search/searcher.py` runs a search.
-docs/design/search.md has the reasons.
+`storage/databases/search_index.py` stores the words, and `service/search/searcher.py` runs a
+search. docs/design/search.md has the reasons.
 """

@@ -17,7 +17,7 @@ from operator import itemgetter
 import msgspec
 from msgspec.structs import replace
 
-from context_node.state.window.ranges import Range
+from context_windows.window.ranges import Range
 
 BRANCHES_MAX = 10_000
 """Maximum number of a context's messages that do not follow the message before them. Each takes

@@ -25,7 +25,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.file_state import FileChanges
 from context_node.state.shard.loads import RowBatch
-from context_node.state.window.ranges import Range
+from context_windows.window.ranges import Range
 
 Row = TypeVar("Row")
 

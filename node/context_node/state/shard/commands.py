@@ -17,23 +17,24 @@ from typing import Final
 
 import msgspec
 
-from context_node.messages.parts import PartInfo
-from context_node.messages.rewrites import Rewrite
 from context_node.state.api.searches import Coverage, Recall, Skipped
-from context_node.state.compaction.limits import Limits
 from context_node.state.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.loads import Completion, LoadCommand
-from context_node.state.shard.prepared_messages import PreparedMessage
+from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
 from context_node.state.shard.splices import Splice
-from context_node.state.window.blocks import Quote
-from context_node.state.window.extents import Extent
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, PreambleChange, Sizes
-from context_node.state.window.ranges import Range
+from context_windows.compaction.limits import Limits
+from context_windows.messages.parts import PartInfo
+from context_windows.messages.rewrites import Rewrite
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.blocks import Quote
+from context_windows.window.extents import Extent
+from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+from context_windows.window.ranges import Range
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -14,14 +14,9 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
-from context_node.state.compaction.compactors import Run, rewritten
-from context_node.state.compaction.fitting import Fitting
-from context_node.state.compaction.limits import Limits
-from context_node.state.compaction.plan import Plan
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.commands import PolicySpec
 from context_node.state.shard.erasures import Erasure
@@ -34,8 +29,14 @@ from context_node.state.shard.open_messages import (
     OPEN_MS,
     OpenMessage,
 )
+from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
-from context_node.state.window.extents import (
+from context_windows.compaction.compactors import Run, rewritten
+from context_windows.compaction.fitting import Fitting
+from context_windows.compaction.limits import Limits
+from context_windows.compaction.plan import Plan
+from context_windows.messages.rewrites import Rewrite, with_rewrite
+from context_windows.window.extents import (
     Extent,
     add_extents,
     drop_last,
@@ -46,10 +47,10 @@ from context_node.state.window.extents import (
     to_extents,
     without_shared,
 )
-from context_node.state.window.items import Item, info_decoder
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, PreambleInfo, Sizes
-from context_node.state.window.ranges import Range, merged, without
-from context_node.state.window.window import Totals, UnloadedPrefix, Window
+from context_windows.window.items import Item, info_decoder
+from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.window import Totals, UnloadedPrefix, Window
 
 ACTIVE, TOMBSTONED = 0, 1
 

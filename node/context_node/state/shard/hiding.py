@@ -14,9 +14,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.branches import Branch
-from context_node.state.window.extents import (
+from context_windows.errors import Unprocessable
+from context_windows.window.extents import (
     Edited,
     Extent,
     Listed,
@@ -24,7 +24,7 @@ from context_node.state.window.extents import (
     Summary,
     held_ranges,
 )
-from context_node.state.window.ranges import Range, merged, without
+from context_windows.window.ranges import Range, merged, without
 
 RANGES_MAX = 1_000
 """Maximum number of a context's ranges of hidden messages, revision 1. Each takes about 12 bytes of

@@ -13,7 +13,7 @@ from context_node.state.shard.branches import Tree
 from context_node.state.shard.changes import Found
 from context_node.state.shard.context import Context, IdRow
 from context_node.state.shard.erasures import ERASED_DIGEST
-from context_node.state.shard.prepared_messages import PreparedMessage
+from context_windows.preparation.prepared_messages import PreparedMessage
 
 
 def known_rows(

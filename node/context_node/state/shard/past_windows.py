@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.messages.rewrites import Rewrite
 from context_node.state.api.errors import VersionGone
-from context_node.state.compaction.explanations import UNCHANGED, Why
-from context_node.state.compaction.limits import Limits
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import Context
-from context_node.state.window.extents import (
+from context_windows.compaction.explanations import UNCHANGED, Why
+from context_windows.compaction.limits import Limits
+from context_windows.messages.rewrites import Rewrite
+from context_windows.window.extents import (
     BodyWithInfo,
     Extent,
     WithBody,
@@ -24,10 +24,10 @@ from context_node.state.window.extents import (
     restore_items,
     without_shared,
 )
-from context_node.state.window.items import Info, info_decoder, live_item
-from context_node.state.window.ranges import Range
-from context_node.state.window.tombstones import without_tombstones
-from context_node.state.window.window import Window
+from context_windows.window.items import Info, info_decoder, live_item
+from context_windows.window.ranges import Range
+from context_windows.window.tombstones import without_tombstones
+from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
 """(seq, body, info) of a message that was appended after a rewrite."""

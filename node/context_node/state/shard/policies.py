@@ -17,25 +17,21 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_node.messages.parts import encode_json
-from context_node.state.api.errors import (
-    InvalidPolicy,
-    PolicyDeleted,
-    PolicyNotFound,
-    TooLarge,
-    Unprocessable,
-)
+from context_node.state.api.errors import PolicyDeleted, PolicyNotFound, TooLarge
 from context_node.state.api.patched_metadata import merged
 from context_node.state.api.searches import Recall
-from context_node.state.compaction.plan import Strategy, derived_trigger
-from context_node.state.compaction.strategies import (
+from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
+from context_node.state.shard.context import Config, ContextMeta
+from context_node.state.shard.preamble_changes import not_counted
+from context_windows.compaction.plan import Strategy, derived_trigger
+from context_windows.compaction.strategies import (
     DEFAULT_STRATEGY,
     STRATEGY_NAMES,
     parse_strategy,
 )
-from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
-from context_node.state.shard.context import Config, ContextMeta
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, Sizes, not_counted
+from context_windows.errors import InvalidPolicy, Unprocessable
+from context_windows.messages.parts import encode_json
+from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 
 
 @dataclass(slots=True, eq=False)

@@ -9,13 +9,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_node.messages.rewrites import Rewrite, with_rewrite
 from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
 from context_node.state.api.results import CommandResult
-from context_node.state.compaction.compactors import UNSUMMARIZED_RANGES_MAX
-from context_node.state.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
-from context_node.state.compaction.limits import Limits, limits_of
-from context_node.state.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
 from context_node.state.shard.changes import Changes, Found
 from context_node.state.shard.cluster_state import ClusterState
@@ -36,12 +31,17 @@ from context_node.state.shard.past_windows import rewrite_record
 from context_node.state.shard.policies import Policy, policy_preamble, recall_for, strategy_for
 from context_node.state.shard.retention import RetentionState, retention_ms
 from context_node.state.shard.sharing import RecallScope, Withdrawal
-from context_node.state.window.blocks import has_blocks, without_stale_blocks
-from context_node.state.window.extents import shared_blocks
-from context_node.state.window.items import timestamp
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
-from context_node.state.window.ranges import Range, merged
-from context_node.state.window.window import Window
+from context_windows.compaction.compactors import UNSUMMARIZED_RANGES_MAX
+from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
+from context_windows.compaction.limits import Limits, limits_of
+from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
+from context_windows.messages.rewrites import Rewrite, with_rewrite
+from context_windows.window.blocks import has_blocks, without_stale_blocks
+from context_windows.window.extents import shared_blocks
+from context_windows.window.items import timestamp
+from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
+from context_windows.window.ranges import Range, merged
+from context_windows.window.window import Window
 
 KEYS_PER_SWEEP = 32
 """The rows of a context's forgotten keys are deleted once for this number of new keys."""

@@ -1,6 +1,6 @@
 """The rows of a state database, and how the state machine is mapped to them and back.
 
-Records, bodies and results are packed by `contexts/` and opaque to the tables.
+Records, bodies and results are packed by `state/` and opaque to the tables.
 
 Invariant: the rows are exactly the changes of commands up to the applied index. Contexts that are
 read back equal the original ones (W5).
@@ -31,14 +31,10 @@ from context_node.state.shard.policies import (
     policy_decoder,
     policy_encoder,
 )
+from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.shard.retention import RetentionState, retention_ms
 from context_node.state.shard.sharing import Withdrawal
-from context_node.state.window.preambles import (
-    NO_PREAMBLE,
-    Preamble,
-    decode_preamble,
-    encode_preamble,
-)
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_result: Callable[[bytes], CommandResult] = msgspec.msgpack.Decoder(CommandResult).decode

@@ -24,9 +24,9 @@ import msgspec
 from context_node._native import WordMatches, change_block
 from context_node.state.shard.changes import Changes
 from context_node.state.shard.context import SEQ_BITS, SEQ_MASK, rowid
-from context_node.state.window.ranges import Range
 from context_node.storage.databases.packing import unpack
 from context_node.storage.databases.prepared_rows import PreparedRows, Words, words_of
+from context_windows.window.ranges import Range
 
 SCHEMA: Final = """
 CREATE TABLE search_words(row_id INTEGER PRIMARY KEY, size INTEGER NOT NULL, hashes BLOB NOT NULL);

@@ -35,8 +35,7 @@ import zstandard
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.context import SEQ_MASK, BodyInfoRow, BodyRow, IdRow, KeyRow, rowid
 from context_node.state.shard.file_state import CHUNK_BYTES
-from context_node.state.window.preambles import NO_PREAMBLE, Preamble, decode_preamble
-from context_node.state.window.ranges import Range
+from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.storage.databases import files, search_index
 from context_node.storage.databases import tables as sql
 from context_node.storage.databases.audit import add_events
@@ -76,6 +75,8 @@ from context_node.storage.sqlite import (
     open_second_connection,
     pages_written,
 )
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.ranges import Range
 
 SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
 """Maximum size of the rows of deleted contexts that one flush removes. It bounds how long a purge

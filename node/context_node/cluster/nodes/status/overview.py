@@ -20,7 +20,7 @@ from context_node.control.health.headline import headline, sections
 from context_node.control.health.services import combined_services
 from context_node.control.placement.planner import largest_odd
 from context_node.state.shard.cluster_state import NodeRecord
-from context_node.state.window.items import timestamp
+from context_windows.window.items import timestamp
 
 Absence = Callable[[NodeRecord], MemberAbsence]
 

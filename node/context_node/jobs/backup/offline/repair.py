@@ -32,8 +32,6 @@ from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_objects import read_chunks
 from context_node.jobs.backup.pages import FILE_PAGE_BYTES, FileQuery, encode_response
 from context_node.jobs.backup.row_checks import message_id
-from context_node.messages.file_stubs import find_stubs
-from context_node.messages.parts import TEXT, PartInfo, encode_json
 from context_node.raft import EntryKind, LoggedEntry
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.results import CommandResult, ErrorResult
@@ -60,9 +58,7 @@ from context_node.state.shard.context import (
 from context_node.state.shard.erasures import all_redacted, redacted
 from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.state.shard.loads import Completion, LoadPart, LoadRows
-from context_node.state.window.extents import Extent, Unchanged, held_ranges
-from context_node.state.window.items import Info, info_decoder, info_encoder, timestamp
-from context_node.state.window.preambles import NO_PREAMBLE, encode_preamble
+from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.storage.databases import tables
 from context_node.storage.databases.files import CHUNK, OBJECT, decode_held
 from context_node.storage.databases.packing import pack
@@ -78,6 +74,11 @@ from context_node.storage.databases.tables import read_applied
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import StorageCorrupt
 from context_node.storage.sqlite import connect
+from context_windows.messages.file_stubs import find_stubs
+from context_windows.messages.parts import TEXT, PartInfo, encode_json
+from context_windows.window.extents import Extent, Unchanged, held_ranges
+from context_windows.window.items import Info, info_decoder, info_encoder, timestamp
+from context_windows.window.preambles import NO_PREAMBLE
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
 """(id, incarnation, first, last): those of the messages [first, last] that the archive has."""

@@ -19,7 +19,6 @@ from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.offline.repair import ReadArchive, Repair, Replay, find_lost
 from context_node.raft import ConfState, CorruptRecord, EntryKind, LoggedEntry, unpack_log_record
-from context_node.state.window.items import timestamp
 from context_node.storage.data_directory import STATE_NAME
 from context_node.storage.databases.rows import machine_record
 from context_node.storage.databases.snapshots import remove_database
@@ -30,6 +29,7 @@ from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
 from context_node.storage.sqlite import MARK_SUFFIX, connect
+from context_windows.window.items import timestamp
 
 _ATTEMPTS = (("", "-wal", MARK_SUFFIX), ("", "-wal"), ("",))
 """The files of a database to open. Without its mark, a WAL is read up to its first damage."""

@@ -1,0 +1,1 @@
+"""Windows that fit a model."""

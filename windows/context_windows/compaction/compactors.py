@@ -1,0 +1,198 @@
+"""The compactors outside the state machine (a model or a webhook): their configurations and their
+runs.
+
+The state machine treats both as `manual`: it evicts above the budget only. The leader of a
+shard runs them, and their result comes back as a rewrite of a range.
+
+A `Run` says which range a compactor replaces now, and when it may begin again. It is replicated, so
+that a new leader does not begin the same range a second time. A run ends with a rewrite of its
+range, with a reported failure, or at its deadline.
+"""
+
+import re
+from typing import Any, Literal
+
+import msgspec
+
+from context_windows.compaction.options import StrategyConfig, check_range
+from context_windows.errors import InvalidPolicy
+
+_NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
+_URL = re.compile(
+    r"""https?://(?P<login>[^\s/?\#]*@)?
+    (?:[\w.-]+ | \[[\da-f.]*:[\da-f.]*:[\da-f:.]*\])
+    (?::(?P<port>\d{1,5}))?
+    (?:[/?\#][!-~]*)?""",
+    re.ASCII | re.IGNORECASE | re.VERBOSE,
+)
+"""Replicas must accept the same URLs (W5), and `urllib.parse` differs between Python releases."""
+URL_CHARS_MAX = 2_048
+TEXT_CHARS_MAX = 16_000
+
+
+class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The settings that all outside compactors have."""
+
+    max_tokens: int = 1_000
+    """Maximum size of the replacement, [16, 100_000]."""
+    timeout_s: float = 60.0
+    """Time in which the compactor must respond, [0.1, 3600]."""
+    runs_per_hour: int = 30
+    """Maximum number of runs for one context in an hour, [1, 10_000]."""
+
+    def address(self) -> str:
+        """What its failures have in common: the endpoint that it calls."""
+        return ""
+
+    def check(self, field: str) -> None:
+        """Raises `InvalidPolicy` for a value that is out of range. `field` is the config's path."""
+        check_range(self.max_tokens, 16, 100_000, f"{field}.max_tokens")
+        check_range(self.timeout_s, 0.1, 3600, f"{field}.timeout_s")
+        check_range(self.runs_per_hour, 1, 10_000, f"{field}.runs_per_hour")
+
+
+class Summarize(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A summary by a model."""
+
+    endpoint: str
+    """The base URL of the API, such as `https://api.openai.com/v1`."""
+    model: str
+    api: Literal["openai", "anthropic"] = "openai"
+    key: str | None = None
+    """The name of a file in `compactor_keys_dir`."""
+    prompt: str | None = None
+    """Instructions in place of the built-in ones."""
+    parameters: dict[str, Any] = msgspec.field(default_factory=dict)
+    """More members for the body of the request, such as `temperature`."""
+
+    def address(self) -> str:
+        return self.endpoint
+
+    def check(self, field: str) -> None:
+        Compactor.check(self, field)
+        _check_url(self.endpoint, f"{field}.endpoint")
+        _check_key(self.key, f"{field}.key")
+        _check_length(self.model, 200, f"{field}.model")
+        if self.prompt is not None:
+            _check_length(self.prompt, TEXT_CHARS_MAX, f"{field}.prompt")
+
+
+class Webhook(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A replacement by an HTTP endpoint of your own."""
+
+    url: str
+    key: str | None = None
+    """The name of a file in `compactor_keys_dir`, which signs the requests."""
+
+    def address(self) -> str:
+        return self.url
+
+    def check(self, field: str) -> None:
+        Compactor.check(self, field)
+        _check_url(self.url, f"{field}.url")
+        _check_key(self.key, f"{field}.key")
+
+
+COMPACTORS: dict[str, type[Compactor]] = {
+    "summarize": Summarize,
+    "webhook": Webhook,
+}
+"""By the name of the strategy."""
+
+
+def _check_length(text: str, most: int, field: str) -> None:
+    if not 1 <= len(text) <= most:
+        raise InvalidPolicy(f"{field} must have from 1 to {most:,} characters.", field=field)
+
+
+def _check_url(url: str, field: str) -> None:
+    found = _URL.fullmatch(url) if len(url) <= URL_CHARS_MAX else None
+    if found is None or not 0 < int(found["port"] or 1) < 65_536:
+        raise InvalidPolicy(f"{field} must be a URL such as https://example.com/path.", field=field)
+    if found["login"]:
+        raise InvalidPolicy(
+            f"{field} must not contain a user or a password; everybody who reads the policy would"
+            " see it. Put it into a file of compactor_keys_dir and name the file in `key`.",
+            field=field,
+        )
+
+
+def _check_key(name: str | None, field: str) -> None:
+    if name is not None and _NAME.fullmatch(name) is None:
+        raise InvalidPolicy(
+            f"{field} must be the name of a file in compactor_keys_dir: letters, digits, '.', '_'"
+            " and '-'. Never put the key itself into a policy.",
+            field=field,
+        )
+
+
+HOUR_MS = 3_600_000
+
+UNSUMMARIZED_RANGES_MAX = 256
+"""Maximum number of ranges of evicted messages that wait for a run. The oldest are given up."""
+
+GIVE_UP_FAILURES = 8
+"""After so many failures in a row, a range of evicted messages gets only one attempt. Otherwise one
+that the endpoint refuses would stop all later summaries."""
+
+LATE = "There was no response in time."
+
+
+class Run(msgspec.Struct, frozen=True, array_like=True):
+    """The newest run of a context. Times are those of commands."""
+
+    number: int
+    covers: tuple[int, int]
+    until_ms: int
+    """Its deadline; 0 once it has ended."""
+    since_ms: int
+    """When the hour began in which `count` runs began."""
+    count: int
+    failures: int = 0
+    """Failures since the last success."""
+    error: str = ""
+    """The last failure, as a sentence."""
+    retry_at_ms: int = 0
+    """No run begins before this time."""
+
+
+def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
+    """The time from which the next run may begin; not after `now_ms` if it may begin now."""
+    if run is None:
+        return 0
+    at_ms = max(run.until_ms, run.retry_at_ms)
+    if run.count >= per_hour:
+        at_ms = max(at_ms, run.since_ms + HOUR_MS)
+    return at_ms
+
+
+def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
+    """The next run, after `run`."""
+    if run is None:
+        return Run(1, covers, until_ms, now_ms, 1)
+    if run.until_ms:
+        run = failed(run, LATE, 0)
+    is_same_hour = now_ms < run.since_ms + HOUR_MS
+    return msgspec.structs.replace(
+        run,
+        number=run.number + 1,
+        covers=covers,
+        until_ms=until_ms,
+        since_ms=run.since_ms if is_same_hour else now_ms,
+        count=run.count + 1 if is_same_hour else 1,
+    )
+
+
+def failed(run: Run, error: str, retry_at_ms: int) -> Run:
+    """The run after a failure."""
+    return msgspec.structs.replace(
+        run, until_ms=0, failures=run.failures + 1, error=error, retry_at_ms=retry_at_ms
+    )
+
+
+def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
+    """The run after a rewrite of a range. It ends if any message of its own range was rewritten:
+    its result would be refused then."""
+    if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
+        return run
+    return msgspec.structs.replace(run, until_ms=0, failures=0, error="", retry_at_ms=0)

@@ -1,0 +1,236 @@
+"""The edits of strategies and options, revision 1. Each leaves the floor and pinned units whole.
+
+`clear_tool_results` replaces old tool results by a short placeholder. The newest results, errors,
+and results of excluded tools and of tools that the provider ran stay. The floor includes the newest
+unit, whose results the model has not read yet. If the pass gains too little, it changes nothing,
+because each rewrite invalidates the provider's prompt cache.
+
+`clear_media` replaces old images, files, sound and video by a short note. The text around them
+stays. So do the newest media, errors, and results of tools that the provider ran.
+
+`skip_parts` leaves parts of certain types out of older messages, all at once. A call and its result
+leave together, and only if both types match, and with them the reasoning that led to the call.
+Other reasoning leaves only finished turns, also that in tags of an answer's text.
+
+`agent` shortens old outputs, so that more steps stay in the window. Outputs are the results of
+tools. In a window without any, they are the user messages: agents without tool calls send the
+output of their commands so. The oldest are cut first, and only until the goal is met. The newest
+steps, up to half of the goal, stay as they are.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from context_windows.compaction.shortening import Shortening, find_media, shorten, stripped
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    REASONING,
+    RESULT,
+    TEXT,
+    THOUGHTS_ALONE,
+    PartInfo,
+)
+from context_windows.window.items import LIVE, MARKER, Item, cost, edited
+from context_windows.window.units import Analysis, Unit
+
+
+class _Position(NamedTuple):
+    """A part of an item: the positions of both, and its info."""
+
+    item: int
+    part: int
+    info: PartInfo
+
+
+@dataclass(frozen=True, slots=True)
+class ClearToolResults:
+    """`keep_last` counts results, newest first; `exclude_tools` are names of calls;
+    `clear_at_least` is in tokens."""
+
+    keep_last: int
+    exclude_tools: frozenset[str]
+    clear_at_least: int
+
+    def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
+        """The items with old results cleared, or None if that would gain nothing or less than
+        `clear_at_least`."""
+        pairs = list(_pairs(items, analysis))
+        older = pairs[: max(0, len(pairs) - self.keep_last)]
+        cleared: dict[int, list[int]] = defaultdict(list)
+        gain = 0
+        for call, result in older:
+            info = result.info
+            name = call.info.name if call else info.name
+            if info.fixed or name in self.exclude_tools or analysis.unit_of[result.item].floor:
+                continue
+            item = items[result.item]
+            saved = item.part_tokens(result.part) - cost(info, True)
+            if saved > 0:
+                cleared[result.item].append(result.part)
+                gain += saved
+        if not gain or gain < self.clear_at_least:
+            return None
+        return [
+            edited(item, cleared=cleared[position]) if position in cleared else item
+            for position, item in enumerate(items)
+        ]
+
+
+def _pairs(
+    items: Sequence[Item], analysis: Analysis
+) -> Iterator[tuple[_Position | None, _Position]]:
+    """All results in live items, each with its call unless that has left."""
+    calls: dict[tuple[int, str], _Position] = {}
+    for position, item in enumerate(items):
+        if item.is_plain or item.kind == MARKER:
+            continue
+        unit = id(analysis.unit_of[position])
+        for part, info in item.active_parts():
+            here = _Position(position, part, info)
+            if info.kind == CALL:
+                calls[unit, info.call_id] = here
+            elif item.kind == LIVE and info.kind == RESULT:
+                yield calls.get((unit, info.call_id)), here
+            elif item.kind == LIVE and info.kind == CALL_AND_RESULT and info.ended:
+                yield here, here
+
+
+@dataclass(frozen=True, slots=True)
+class ClearMedia:
+    """`keep_last` counts parts with media, newest first."""
+
+    keep_last: int
+
+    def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
+        """The items without their old media, or None if that would gain nothing."""
+        found = find_media(items)
+        old = [
+            (position, part)
+            for position, part in found[: max(0, len(found) - self.keep_last)]
+            if not analysis.unit_of[position].floor and _gains(items[position], part)
+        ]
+        return stripped(items, analysis, old) if old else None
+
+
+def _gains(item: Item, part: int) -> bool:
+    bare = cost(item.parts[part], False, is_stripped=True)
+    return bare < item.part_tokens(part)
+
+
+@dataclass(frozen=True, slots=True)
+class SkipParts:
+    """`kinds` are prefixes of part types; `keep_last` counts the newest messages that stay whole,
+    rounded out to units."""
+
+    kinds: tuple[str, ...]
+    keep_last: int
+
+    def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
+        """The items without the matching parts; messages without any part left are dropped. None if
+        nothing matches."""
+        kept = self._kept_units(items, analysis)
+        result: dict[int, Item | None] = {}
+        for unit in analysis.units:
+            if not (unit.floor or unit.summary or id(unit) in kept):
+                self._skip_unit(items, unit, unit.turn < analysis.last_turn, result)
+        if not result:
+            return None
+        return [
+            new
+            for position, item in enumerate(items)
+            if (new := result.get(position, item)) is not None
+        ]
+
+    def _kept_units(self, items: Sequence[Item], analysis: Analysis) -> set[int]:
+        body = [
+            position for position in range(len(items)) if not analysis.unit_of[position].in_prefix
+        ]
+        newest = body[max(0, len(body) - self.keep_last) :]
+        return {id(analysis.unit_of[position]) for position in newest}
+
+    def _skip_unit(
+        self, items: Sequence[Item], unit: Unit, is_finished: bool, result: dict[int, Item | None]
+    ) -> None:
+        pairs = self._skippable_calls(items, unit)
+        gone: dict[int, list[int]] = {}
+        tagged: dict[int, list[int]] = {}
+        thoughts: list[tuple[int, int]] = []
+        skips_tags = is_finished and (
+            "reasoning".startswith(self.kinds) or "thinking" in self.kinds
+        )
+        for position in unit.positions:
+            item = items[position]
+            if item.kind == MARKER:
+                if pairs.get(item.call_id):
+                    result[position] = None
+                continue
+            if item.kind != LIVE:
+                continue
+            for part, info in item.active_parts():
+                leaves = self._leaves(info, pairs, is_finished)
+                if skips_tags and info.kind == TEXT and item.role == "assistant":
+                    leaves |= info.type == THOUGHTS_ALONE
+                    if info.bare_tokens and _gains(item, part):
+                        tagged.setdefault(position, []).append(part)
+                if leaves:
+                    gone.setdefault(position, []).append(part)
+                if info.kind == REASONING:
+                    thoughts += [] if leaves else [(position, part)]
+                elif not info.is_unseen():
+                    # OpenAI refuses reasoning without the item that it led to.
+                    for position_before, thought in thoughts if leaves else ():
+                        gone.setdefault(position_before, []).append(thought)
+                    thoughts = []
+        for position in gone | tagged:
+            rest = edited(
+                items[position], skipped=gone.get(position, ()), stripped=tagged.get(position, ())
+            )
+            result[position] = None if rest.is_blank() else rest
+
+    def _leaves(self, part: PartInfo, pairs: Mapping[str, bool], is_finished: bool) -> bool:
+        if not part.type.startswith(self.kinds):
+            return False
+        if part.kind in (CALL, RESULT, CALL_AND_RESULT):
+            return pairs.get(part.call_id, False)
+        return part.kind != REASONING or is_finished
+
+    def _skippable_calls(self, items: Sequence[Item], unit: Unit) -> dict[str, bool]:
+        """By call id, whether all calls and results with that id in the unit match. A marker leaves
+        with its call."""
+        matches: dict[str, bool] = {}
+        for position in unit.positions:
+            item = items[position]
+            if item.kind == MARKER:
+                continue
+            for _, part in item.active_parts():
+                if part.kind in (CALL, RESULT, CALL_AND_RESULT):
+                    fits = item.kind == LIVE and part.type.startswith(self.kinds)
+                    matches[part.call_id] = matches.get(part.call_id, True) and fits
+        return matches
+
+
+def shorten_outputs(items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
+    """The items with old outputs shortened; None if there are none to shorten."""
+    excess = sum([unit.tokens for unit in analysis.units if not unit.in_prefix]) - tokens
+    old = [unit for unit in analysis.units if not unit.floor]
+    recent = 0
+    while old and (recent := recent + old[-1].tokens) <= tokens // 2:
+        old.pop()
+    has_tools = any(item.has_links() for item in items)
+    depths: dict[int, Mapping[int, int]] = {}
+    for unit in old:
+        if excess <= 0:
+            break
+        outputs = [
+            position
+            for position in unit.positions
+            if (items[position].has_links() if has_tools else items[position].role == "user")
+        ]
+        before = sum([items[position].tokens for position in outputs])
+        cuts = shorten(items, outputs, before - excess)
+        depths.update(cuts.depths)
+        excess -= before - cuts.tokens
+    return Shortening(depths, tokens + excess).applied(items) if depths else None

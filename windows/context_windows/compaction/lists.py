@@ -1,0 +1,292 @@
+"""Chooses the identifiers and notes that a window keeps of what has left it, and places their list.
+
+Invariants: a window has at most one list after a compaction; the list stands before a message, and
+outside all units; each entry is from one message, so that an erasure finds it. The work is bounded
+for a window of any size. docs/design/windows.md has the reasons.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from context_windows.window.identifiers import (
+    JSON_CHARS_MAX,
+    Found,
+    find_identifiers,
+    found_costs,
+    in_text,
+)
+from context_windows.window.items import (
+    LIST,
+    LIVE,
+    MESSAGE_OVERHEAD_TOKENS,
+    RECALLED,
+    SYSTEM_ROLES,
+    Item,
+    list_item,
+)
+from context_windows.window.lists import (
+    HEADING_TOKENS,
+    LINE_TOKENS,
+    NOTES_HEADING_TOKENS,
+    ListEntry,
+    list_tokens,
+    token_bound,
+)
+from context_windows.window.notes import ROLES, find_sentences, note_weight, words_in
+from context_windows.window.ranges import Range
+from context_windows.window.units import Analysis
+
+VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 2_000
+"""Identifiers take at most this share of the room, and this many tokens."""
+NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
+"""The same for a list with notes. Each record of the context has the list."""
+
+HIDDEN_MAX = 48
+"""Maximum number of entries that are kept without being shown."""
+
+CANDIDATES_MAX = 600
+SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
+"""Size of the messages that one compaction searches: users' texts and calls first, then results,
+each from the newest on."""
+LARGE_PARTS_MAX = 4
+"""Number of parts that are searched in a message that is larger than that."""
+NEW_NOTES_MAX = 2_000
+"""Number of sentences at which one compaction searches no more parts."""
+COMPARED_BYTES_MAX = 65_536
+"""Size of the newest items whose values need not be shown."""
+
+CHOSEN_FACTOR = 6
+"""A value that a person or a model wrote weighs this much more than one that a tool returned."""
+COUNTED_KINDS = ("name", "path")
+"""These weigh by their uses. An id that many results repeat is not more likely to be needed."""
+CROWD_SIZE = 6
+"""More values with one key in one part share their weight, as in the results of a search."""
+WEIGHT_UNIT = 64
+KEPT_PERCENT = 80
+"""What an entry keeps of its weight at each compaction."""
+
+_WORD_BYTE = re.compile(rb"\w")
+
+
+class ListRoom(NamedTuple):
+    """The tokens that a list may take: with its identifiers alone, and with its notes too. 0 leaves
+    that kind out."""
+
+    values: int
+    notes: int
+
+
+def without_lists(items: Sequence[Item]) -> list[Item]:
+    """All other items."""
+    return [item for item in items if item.kind != LIST]
+
+
+def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
+    """The items without the entries of these messages."""
+    new = []
+    for item in items:
+        kept = [each for each in item.entries if not gone[0] <= each.seq <= gone[1]]
+        if len(kept) == len(item.entries):
+            new.append(item)
+        elif any(each.is_shown for each in kept):
+            new.append(list_item(tuple(kept)))
+    return new
+
+
+def with_list(
+    before: Sequence[Item], after: Sequence[Item], room: ListRoom, analysis: Analysis
+) -> list[Item]:
+    """`after` with a list. It has the entries of the list in `before`, and those of the messages
+    there that have left or lost something since. `analysis` is that of `after`."""
+    lists = [item for item in before if item.kind == LIST]
+    staying = set(after)
+    lost = [item for item in before if item.kind == LIVE and item not in staying]
+    position = _position(after, analysis)
+    if position is None:
+        return list(after)
+    if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
+        return [*after[:position], lists[0], *after[position:]]
+    old = [entry for item in lists for entry in item.entries]
+    entries: tuple[ListEntry, ...] = ()
+    if room.values:
+        values = _ranked([entry for entry in old if not entry.is_note], lost)
+        entries = _chosen(values, after, room.values)
+    if room.notes:
+        held = {item.seq for item in after}
+        notes = [entry for entry in old if entry.is_note and entry.seq not in held]
+        notes += _new_notes(notes, [item for item in lost if item.seq not in held])
+        entries += _best_notes(notes, room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS)
+    if not any(entry.is_shown for entry in entries):
+        return list(after)
+    return [*after[:position], list_item(entries), *after[position:]]
+
+
+def _position(items: Sequence[Item], analysis: Analysis) -> int | None:
+    """Behind the system messages and the first messages, which thus stay in a prompt cache. None if
+    nothing follows them."""
+    for position, item in enumerate(items):
+        if item.kind == RECALLED or not item.is_plain:
+            return position
+        if item.role not in SYSTEM_ROLES and analysis.unit_of[position] not in analysis.first:
+            return position
+    return None
+
+
+def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
+    """One entry for each value, the heaviest first."""
+    weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
+    entries = {entry.value: entry for entry in old}
+    fresh: Counter[str] = Counter()
+    mentioned: set[str] = set()
+    for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
+        for part, info in zip(_parts(item), item.parts, strict=False):
+            # After a recount, the costs are those of another tokenizer.
+            counted = info.identifier_tokens if item.counts is None else b""
+            if part["type"] == "text" and item.role == "assistant":
+                mentioned.update(found.value for found in in_text(part["text"]))
+            for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):
+                if found.key in COUNTED_KINDS and not found.is_named:
+                    weights[found.value] += weight
+                fresh[found.value] = max(fresh[found.value], weight)
+                known = entries.get(found.value)
+                if known is None or (found.is_named and weight >= known.weight):
+                    # A name from JSON says more than the kind that a text gives.
+                    named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
+                    entries[found.value] = ListEntry(item.seq, *named)
+    weights |= fresh  # the higher of each
+    for value in mentioned & entries.keys():
+        # What a model only wrote may be invented. But it shows which known values matter.
+        weights[value] = max(weights[value], WEIGHT_UNIT * CHOSEN_FACTOR * 4)
+    ranked = sorted(entries.values(), key=lambda each: (-weights[each.value], -each.seq))
+    return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
+
+
+def _searched(lost: Sequence[Item], comes_later: Callable[[Item], bool]) -> list[Item]:
+    """The messages to search, the most important first."""
+    chosen: dict[int, Item] = {}
+    left = SEARCHED_BYTES_MAX
+    for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
+        if left > 0 and item.seq not in chosen:
+            chosen[item.seq] = item
+            left -= min(len(item.original), JSON_CHARS_MAX)
+    return [*chosen.values()]
+
+
+def _parts(item: Item) -> list[dict[str, Any]]:
+    parts: list[dict[str, Any]] = msgspec.json.decode(item.original)["parts"]
+    return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
+
+
+def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry]:
+    """An entry for each sentence of these messages that is no note yet, in order."""
+    earlier: Counter[bytes] = Counter()
+    for _, own in groupby(old, lambda entry: entry.seq):
+        earlier.update(words_in([entry.value for entry in own]))
+    known, new = {entry.value for entry in old}, []
+    for item, sentences in sorted(_sentences(gone).items(), key=lambda each: each[0].seq):
+        for text, counted in sentences.items():
+            if text not in known:
+                known.add(text)
+                weight = note_weight(text, item.role, counted or token_bound(text) // 4, earlier)
+                costs = LINE_TOKENS[item.role], counted or _bound(item, text)
+                new.append(ListEntry(item.seq, item.role, text, *costs, weight, is_note=True))
+        earlier.update(words_in(sentences))
+    return new
+
+
+def _sentences(gone: Sequence[Item]) -> dict[Item, dict[str, int]]:
+    """The sentences of each message with their costs; 0 where the leader has not counted them."""
+    found: dict[Item, dict[str, int]] = {}
+    left, said = NEW_NOTES_MAX, [item for item in gone if item.role in ROLES]
+    for item in _searched(said, lambda item: item.role != "user" or item.is_results_alone()):
+        for part, info in zip(_parts(item), item.parts, strict=False):
+            sentences, costs = find_sentences(part, item.role), info.sentence_tokens
+            if item.counts is not None or len(costs) != len(sentences):
+                costs = bytes(len(sentences))
+            found.setdefault(item, {}).update(zip(sentences, costs, strict=True))
+            if (left := left - len(sentences)) <= 0:
+                return found
+    return found
+
+
+def _bound(item: Item, sentence: str) -> int:
+    """The most that a sentence costs: its bytes, or its message if that costs what the server has
+    counted for the whole of it."""
+    size = token_bound(sentence) + 2
+    counted = sum(item.counts or [part.tokens for part in item.parts])
+    if item.tokens < counted + MESSAGE_OVERHEAD_TOKENS:
+        return size
+    return min(size, item.tokens + sentence.count("\n"))
+
+
+def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
+    """The notes that weigh most and fit, in the order of their messages. Of equal ones the newer
+    stay."""
+    kept, lines = [], set()
+    for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
+        note = notes[at]
+        if (cost := note.value_tokens + note.key_tokens * (note.line not in lines)) <= tokens_max:
+            kept.append(at)
+            lines.add(note.line)
+            tokens_max -= cost
+    return tuple([notes[at] for at in sorted(kept, key=lambda at: (notes[at].seq, at))])
+
+
+def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
+    crowds = Counter((each.key, each.is_output) for each in found)
+    for each in found:
+        weight = WEIGHT_UNIT * each.strength * (1 if each.is_output else CHOSEN_FACTOR)
+        yield each, weight * CROWD_SIZE // max(CROWD_SIZE, crowds[each.key, each.is_output])
+
+
+def _chosen(
+    ranked: Sequence[ListEntry], window: Sequence[Item], tokens_max: int
+) -> tuple[ListEntry, ...]:
+    """The entries to keep, in the order of their messages."""
+    text = _newest_text(window)
+    left = tokens_max - HEADING_TOKENS
+    keys: dict[str, int] = {}
+    shown: list[ListEntry] = []
+    hidden: list[ListEntry] = []
+    for entry in ranked:
+        cost = entry.value_tokens + max(0, entry.key_tokens - keys.get(entry.key, 0))
+        if cost <= left and not _has_word(text, entry.value.encode()):
+            shown.append(replace(entry, is_shown=True))
+            keys[entry.key] = max(entry.key_tokens, keys.get(entry.key, 0))
+            left -= cost
+        elif len(hidden) < HIDDEN_MAX:
+            hidden.append(replace(entry, is_shown=False))
+    return tuple(sorted([*shown, *hidden], key=lambda entry: entry.seq))
+
+
+def _newest_text(items: Sequence[Item]) -> bytes:
+    """The JSON of the parts of the newest items. Metadata, which no model gets, is left out."""
+    texts, left = [], COMPARED_BYTES_MAX
+    for item in reversed(items):
+        if len(item.body) <= left:
+            texts.append(item.parts_json())
+        if (left := left - len(item.body)) <= 0:
+            break
+    return b"\n".join(texts)
+
+
+def _has_word(text: bytes, word: bytes) -> bool:
+    """Whether one of the first occurrences of `word` is no part of a longer word."""
+    for start in islice(_occurrences(text, word), 8):
+        around = text[max(0, start - 1) : start] + text[start + len(word) : start + len(word) + 1]
+        if not _WORD_BYTE.search(around):
+            return True
+    return False
+
+
+def _occurrences(text: bytes, word: bytes) -> Iterator[int]:
+    start = -1
+    while (start := text.find(word, start + 1)) >= 0:
+        yield start

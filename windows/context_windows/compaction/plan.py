@@ -1,0 +1,635 @@
+"""Decides when a window is compacted, and shrinks it to its target: blocks of recalled messages
+leave first, then come cuts in a floor that is too large, the edits of the strategy, and eviction.
+
+docs/using/windows.md explains trigger, target, pinned prefix and floor. Invariants: the floor never
+leaves (W2, W3), and a window fits its budget if that is possible (W1). If no compaction is due, the
+check costs a few comparisons for a window of any size.
+
+Eviction removes units until the window meets its goal, and leaves something to work with. Earlier
+turns leave whole, then summaries, then units of the last turn, oldest first. The turn with which
+too little would be left is thinned instead: its middle leaves, and its question and its last answer
+are shortened.
+"""
+
+from collections import Counter, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from math import ceil
+from typing import NamedTuple, Protocol
+
+from context_windows.compaction.compactors import Compactor
+from context_windows.compaction.kept_units import KeptUnits
+from context_windows.compaction.lists import (
+    NOTES_SHARE,
+    NOTES_TOKENS_MAX,
+    VALUES_SHARE,
+    VALUES_TOKENS_MAX,
+    ListRoom,
+    with_list,
+    without_lists,
+)
+from context_windows.compaction.shortening import Shortening, shorten, without_oldest_files
+from context_windows.messages.compression import Compression
+from context_windows.window.blocks import (
+    has_blocks,
+    notes_block,
+    unread_block,
+    with_block,
+    without_blocks,
+)
+from context_windows.window.extents import Recalled, to_extents
+from context_windows.window.items import (
+    LIST,
+    LIVE,
+    RECALLED,
+    SUMMARY,
+    SYSTEM_ROLES,
+    Item,
+    window_bytes,
+)
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.units import Analysis, Unit, analyse, discounted
+from context_windows.window.window import Window
+
+
+class Edit(Protocol):
+    """One step of a strategy, which makes items smaller. Returns the new items, or None if there is
+    nothing to change. `tokens` is the size of the body at which the compaction may end."""
+
+    def __call__(
+        self, items: Sequence[Item], analysis: Analysis, tokens: int
+    ) -> list[Item] | None: ...
+
+
+RESERVE_DIVISOR = 4
+"""A floor near or above the target does not evict everything: a quarter of the target remains for
+earlier messages, as far as the trigger allows."""
+
+KEPT_ANSWERS_SHARE = 0.2
+"""The share of the room that kept answers may take in addition to their deepest cuts."""
+
+KEPT_BLOCK_SHARE, KEPT_NOTES_SHARE = 0.95, 0.5
+"""A compaction keeps an unread block up to the first share of the room that the floor leaves, and
+notes from other contexts up to the second share of the rest."""
+
+WINDOW_BYTES_MAX = 16 << 20
+"""Maximum size of a window's bodies, revision 1. It includes a share of their files
+(`FILE_WEIGHT_DIVISOR`). Above it the oldest files leave, and then eviction acts, as with `limit`.
+Tokens do not bound the size: an image costs few tokens, and a client's `token_count` may be 0."""
+
+
+@dataclass(frozen=True, slots=True)
+class Strategy:
+    """How a policy shrinks a window that is above its trigger: `edits` in order until the target is
+    met, then eviction."""
+
+    edits: tuple[Edit, ...] = ()
+    limit: int | None = None
+    """Maximum number of messages, a trigger of its own."""
+    manual: bool = False
+    """The client compacts; the store evicts only above the budget."""
+    compactor: Compactor | None = None
+    """The compactor that does it instead of the client. `manual` is true then too."""
+    keep_first: int = 0
+    """The number of first messages that belong to the floor; see `analyse`."""
+    keeps_task: bool = False
+    """Whether the newest requests and their answers belong to the floor; see `kept_units`."""
+    kept_tools: frozenset[str] = frozenset()
+    """The tools whose calls and results belong to the floor."""
+    identifiers: bool = False
+    """Whether a compaction lists the identifiers of what it removes."""
+    notes: bool = False
+    """Whether it lists the best sentences of what it removes."""
+    compress: Compression | None = None
+    """How the leader compresses the results of tools before it proposes them."""
+    checksum: int = field(default=0, compare=False)
+    """Of the settings that decide what it removes; see `Limits`."""
+
+    @property
+    def has_list(self) -> bool:
+        return self.identifiers or self.notes
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The limits of a window. 0 < `target_ratio` < `trigger_ratio` <= 1."""
+
+    budget: int
+    """In tokens."""
+    trigger_ratio: float
+    target_ratio: float
+    strategy: Strategy
+    items_max: int
+    bytes_max: int = WINDOW_BYTES_MAX
+
+    def room(self, window: Window) -> int:
+        """The part of the budget that the pinned prefix leaves, in tokens."""
+        return max(0, self.budget - window.prefix_tokens)
+
+    def target(self, window: Window) -> int:
+        """The size of the body after a compaction, in tokens."""
+        return share(self.room(window), self.target_ratio)
+
+    def analyse(self, window: Window) -> Analysis:
+        """The turns and the floor of a window under this plan, without its blocks."""
+        items, strategy = without_blocks(window.items), self.strategy
+        analysis = analyse(items, strategy.keep_first)
+        limits = self.room(window), self.items_max, self.bytes_max
+        kept = KeptUnits(items, analysis, *[max(1, limit) for limit in limits])
+        if strategy.kept_tools:
+            kept.keep_results(strategy.kept_tools)
+        if strategy.keeps_task:
+            kept.keep_task()
+        return analysis
+
+    def shrunk(self, count: int) -> int:
+        """The number of messages that an eviction leaves when `count` is the maximum: max(1,
+        ⌊count·target/trigger⌋)."""
+        return max(1, share(count, self.target_ratio / self.trigger_ratio))
+
+
+def derived_trigger(strategy: Strategy) -> float:
+    """The trigger ratio of a window without one: 1.0 if the strategy evicts by itself, 0.7 if the
+    client compacts and needs time for it."""
+    return 0.7 if strategy.manual else 1.0
+
+
+class Ratios(NamedTuple):
+    """When a window is compacted and how far, as shares of its budget."""
+
+    trigger: float
+    """A compaction is due above this share."""
+    target: float
+    """A compaction shrinks the window to this share."""
+
+
+def resolve_ratios(trigger: float | None, target: float | None, strategy: Strategy) -> Ratios:
+    """The trigger and the target ratio. An omitted target is min(0.5, trigger * 5/7), and so is one
+    that is not below the trigger, which a new strategy of a named policy may have lowered."""
+    if trigger is None:
+        trigger = derived_trigger(strategy)
+    if target is None or target >= trigger:
+        target = min(0.5, trigger * 5 / 7)
+    return Ratios(trigger, target)
+
+
+def share(whole: int, ratio: float) -> int:
+    """⌊whole·ratio⌋, corrected for rounding errors of binary fractions: 0.7 · 90 is 63."""
+    return int(whole * ratio + 1e-7)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The effect of a compaction: whether the window changed, and whether only W1 required it."""
+
+    changed: bool
+    forced: bool
+    reason: str = ""
+    """The limit that the window exceeded; see `_reason`."""
+    skipped: tuple[Range, ...] = ()
+    """Messages that the strategy removed."""
+    evicted: tuple[Range, ...] = ()
+    """Messages that were evicted after that, also those that a summary stood for."""
+    unsummarized: tuple[Range, ...] = ()
+    """Messages that left before the strategy's compactor had replaced them."""
+
+
+NOTHING = Outcome(changed=False, forced=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Goal:
+    """The end of a compaction: at most `tokens` in the body, `count` counted messages, `items`
+    items and `size` bytes."""
+
+    tokens: int
+    tokens_min: int
+    """Half of the target. A compaction ends below it only if nothing else can stay."""
+    tokens_max: int
+    """What cannot be shortened stays up to here, if less than `tokens_min` would be left."""
+    count: int | None
+    items: int
+    size: int
+    keeps_summaries: bool = False
+    """Whether summaries leave last, and only above `tokens_max`: a compactor can still summarize
+    the messages that leave, but a summary would be lost."""
+
+    def is_met(self, window: Window, analysis: Analysis) -> bool:
+        return window.tokens - window.prefix_tokens <= self.tokens and self.allows(
+            analysis.counted, len(window.items), window.size_bytes
+        )
+
+    def allows(self, counted: int, total: int, size: int) -> bool:
+        """Whether the limits besides tokens are met."""
+        return (
+            total <= self.items
+            and size <= self.size
+            and (self.count is None or counted <= self.count)
+        )
+
+
+def compact(window: Window, plan: Plan) -> Outcome:
+    """Bring the window below its target if it is above its trigger. Cheap if it is not."""
+    window.settle()
+    if window.is_discount_due:
+        window.is_discount_due = False
+        if (items := discounted(window.items)) is not None:
+            window.replace_items(items)
+            outcome = compact(window, plan)
+            return outcome if outcome.changed else Outcome(changed=True, forced=False)
+    if not is_due(window, plan):
+        return NOTHING
+    reason = _reason(window, plan)
+    before = window.items
+    if has_blocks(before):
+        return replace(_compact_around_block(window, plan), reason=reason)
+    listed = sum([item.tokens for item in before if item.kind == LIST])
+    if not listed and not plan.strategy.has_list:
+        return _compact_messages(window, plan, reason)
+    # No message is cut or refused because of the list. It only lowers the target.
+    if listed:
+        window.replace_items(without_lists(before))
+    room = plan.room(window) + 1
+    ratio = plan.target_ratio * (room - min(listed, share(room, NOTES_SHARE))) / room
+    outcome = _compact_messages(window, replace(plan, target_ratio=ratio), reason)
+    if plan.strategy.has_list:
+        renew_list(window, plan, before)
+    changed = window.items != before
+    return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
+
+
+def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
+    """Give a window that had the items `before` its new list. Identifiers take half of what the
+    messages leave free, and notes two thirds. The list keeps its size if that fits."""
+    listed = sum([item.tokens for item in before if item.kind == LIST])
+    if listed:
+        window.replace_items(without_lists(window.items))
+    if window.count >= plan.items_max:
+        return
+    room, body = plan.room(window), window.tokens - window.prefix_tokens
+    is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
+    free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
+    if free < 0 and window.waiting:
+        free = listed  # No model gets this window before the results come.
+    kept, strategy = max(0, min(listed, free)), plan.strategy
+    values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
+    notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
+    sizes = ListRoom(values * strategy.identifiers, notes * strategy.notes)
+    items = with_list(before, window.items, sizes, plan.analyse(window))
+    if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
+        window.replace_items(items)
+
+
+def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
+    before = window.items
+    analysis = plan.analyse(window)
+    if (cuts := _shorten_answers(window, plan, analysis)) is not None:
+        window.replace_items(cuts.applied(before))
+        analysis = plan.analyse(window)
+    cuts = _shorten_floor(window, plan, analysis)
+    if cuts is not None:
+        window.replace_items(cuts.applied(window.items))
+        analysis = plan.analyse(window)
+    skipped: tuple[Range, ...] = ()
+    evicted: tuple[Range, ...] = ()
+    if cuts is None or is_due(window, plan):
+        skipped, evicted = _shrink(window, plan, analysis)
+    changed = window.items != before
+    missed = _missed(before, window.items, skipped) if plan.strategy.compactor else ()
+    return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted, missed)
+
+
+def _compact_around_block(window: Window, plan: Plan) -> Outcome:
+    """Remove the blocks, except notes and one that no model has read. If that is not enough,
+    compact the other items in the room that these two leave. So no strategy sees a block."""
+    before = window.items
+    block, notes = unread_block(before), notes_block(before)
+    window.replace_items(
+        [item for item in before if item.kind != RECALLED or item in (block, notes)]
+    )
+    if not is_due(window, plan):
+        return Outcome(changed=True, forced=False)
+    window.replace_items(without_blocks(before))
+    trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
+    for each, ratio in ((block, KEPT_BLOCK_SHARE), (notes, KEPT_NOTES_SHARE)):
+        if each is not None and each.tokens <= share(room_for_block(window, plan), ratio):
+            kept.append(each)
+            plan = replace(
+                plan,
+                budget=plan.budget - ceil(each.tokens / trigger),
+                items_max=plan.items_max - 1,
+                bytes_max=plan.bytes_max - len(each.body),
+            )
+    outcome = compact(window, plan)
+    for each in kept:
+        window.replace_items(with_block(window.items, each))
+    return replace(outcome, changed=window.items != before)
+
+
+def free_tokens(window: Window, plan: Plan) -> int:
+    """How many tokens may join a window before a compaction is due; negative if one is."""
+    room = plan.room(window)
+    most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
+    return most - (window.tokens - window.prefix_tokens)
+
+
+def room_for_block(window: Window, plan: Plan) -> int:
+    """The tokens that the floor leaves below the trigger. The window has no blocks."""
+    units = plan.analyse(window).units
+    if sum([len(unit.positions) for unit in units if unit.floor]) >= plan.items_max:
+        return 0
+    evictable = sum([unit.tokens for unit in units if not unit.floor])
+    return max(0, free_tokens(window, plan) + evictable)
+
+
+def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
+    """The cuts that bring the kept answers to their share, as far as the target needs them."""
+    items, whole = window.items, analysis.whole_calls
+    answers = [unit for unit in analysis.kept if items[unit.positions[0]].role != "user"]
+    positions = [position for unit in answers for position in unit.positions]
+    others = window.tokens - window.prefix_tokens - sum([unit.tokens for unit in answers])
+    most = shorten(items, positions, 0, whole).tokens + share(plan.room(window), KEPT_ANSWERS_SHARE)
+    cuts = shorten(items, positions, max(most, plan.target(window) - others), whole)
+    return cuts if cuts.depths else None
+
+
+def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
+    """The cuts for a floor that is too large; None if it is not, or if no cuts make it fit.
+
+    The newest and the waiting units are cut if they pass the target. The question, and then the
+    first messages, are cut with them only if the floor does not fit otherwise, or if they would
+    leave those less than half of the target.
+    """
+    if window.tokens <= plan.budget:
+        return None
+    room, target = plan.room(window), plan.target(window)
+    floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
+    tokens = sum([unit.tokens for unit in floor])
+    first = set(analysis.first)
+    question = first if analysis.last_user is None else {*first, analysis.last_user}
+    stages = [question, first, set()]  # the units that stay whole
+    if room - target // RESERVE_DIVISOR < tokens <= room:
+        # It fits, but would evict everything else. After a task, a user message may be an output.
+        stages = stages[: 2 if first else 1]
+    elif tokens <= room:
+        stages = stages[: sum([unit.tokens for unit in floor if unit not in first]) > target]
+    for whole in stages:
+        kept = sum([unit.tokens for unit in floor if unit in whole])
+        if kept <= room - target // 2:
+            positions = [each for unit in floor if unit not in whole for each in unit.positions]
+            most = max(target - kept, target // 2)
+            cuts = shorten(window.items, positions, most, analysis.whole_calls)
+            if cuts.depths and kept + cuts.tokens <= room:
+                return cuts
+    return None
+
+
+def _shrink(
+    window: Window, plan: Plan, analysis: Analysis
+) -> tuple[tuple[Range, ...], tuple[Range, ...]]:
+    """Run the edits and then eviction, until the goal is met. Returns the messages that each of
+    the two removed."""
+    goal = _goal(window, plan, analysis)
+    before = window.items
+    if window.size_bytes > goal.size:
+        items = without_oldest_files(before, analysis, window.size_bytes - goal.size)
+        if items is not None:
+            window.replace_items(items)
+            if not is_due(window, plan):
+                return _gone(before, window.items), ()
+            analysis = plan.analyse(window)
+    for edit in plan.strategy.edits:
+        items = edit(window.items, analysis, goal.tokens)
+        if items is not None:
+            window.replace_items(items)
+            analysis = plan.analyse(window)
+        if goal.is_met(window, analysis):
+            break
+    skipped = () if window.items is before else _gone(before, window.items)
+    return skipped, evict(window, analysis, goal)
+
+
+def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
+    count = plan.strategy.limit
+    if count is not None and analysis.counted > count:
+        count = plan.shrunk(count)
+    items = plan.items_max
+    if window.count > items:
+        items = plan.shrunk(items)
+    size = plan.bytes_max
+    if window.size_bytes > size:
+        size = plan.shrunk(size)
+    room, target = plan.room(window), plan.target(window)
+    most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
+    floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
+    tokens = max(target, min(most, floor + target // RESERVE_DIVISOR))
+    has_compactor = plan.strategy.compactor is not None
+    return Goal(tokens, (target + 1) // 2, most, count, items, size, has_compactor)
+
+
+def _reason(window: Window, plan: Plan) -> str:
+    """The limit because of which a compaction is due: `items` and `bytes` (of every window),
+    `budget` (with a manual strategy), `trigger` or `limit`."""
+    if window.count > plan.items_max:
+        return "items"
+    if window.size_bytes > plan.bytes_max:
+        return "bytes"
+    if plan.strategy.manual:
+        return "budget"
+    body = window.tokens - window.prefix_tokens
+    return "trigger" if body > share(plan.room(window), plan.trigger_ratio) else "limit"
+
+
+def _gone(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
+    """The messages that only `before` has."""
+    left = {item.seq for item in after if item.kind == LIVE}
+    return tuple(
+        [(item.seq, item.seq) for item in before if item.kind == LIVE and item.seq not in left]
+    )
+
+
+def _missed(
+    before: Sequence[Item], after: Sequence[Item], skipped: Sequence[Range]
+) -> tuple[Range, ...]:
+    """The messages that a compactor must make up for. Skipped ones are not among them: each would
+    cost a run, and return as a summary in the middle of its turn."""
+    return tuple(without(merged(_gone(before, after)), merged(skipped)))
+
+
+def is_above_trigger(window: Window, plan: Plan) -> bool:
+    """Whether the body costs more than the trigger's share of the room, or has more messages than a
+    limit allows."""
+    room = plan.budget - window.prefix_tokens
+    body = window.tokens - window.prefix_tokens
+    if body > (share(room, plan.trigger_ratio) if room > 0 else 0):
+        return True
+    count = window.count
+    if count > plan.items_max or window.size_bytes > plan.bytes_max:
+        return True
+    limit = plan.strategy.limit
+    if limit is None or count - window.prefix_count <= limit:
+        return False
+    # Blocks, the last user message and the first messages do not count.
+    return plan.analyse(window).counted > limit
+
+
+def is_due(window: Window, plan: Plan) -> bool:
+    """Whether compaction acts now. With a manual strategy it acts only above the budget or above
+    the general limits of a window."""
+    if plan.strategy.manual:
+        return (
+            window.tokens > plan.budget
+            or window.count > plan.items_max
+            or window.size_bytes > plan.bytes_max
+        )
+    return is_above_trigger(window, plan)
+
+
+def needs_compaction(window: Window, plan: Plan) -> bool:
+    """Whether the window is above its trigger and has units outside the floor to evict."""
+    if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
+        return False
+    if plan.strategy.keeps_task or plan.strategy.kept_tools:
+        return any(not unit.floor for unit in plan.analyse(window).units)
+    # A manual window stays above its trigger for many reads. What is evictable among its closed
+    # items alone remains so, whatever follows them.
+    keep_first = plan.strategy.keep_first
+    if keep_first in window.evictable_with:
+        return True
+    if _has_evictable(window.items[: window.closed_count], keep_first):
+        window.evictable_with += (keep_first,)
+        return True
+    return _has_evictable(window.items, keep_first)
+
+
+def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
+    """Blocks leave by themselves, so they are no reason to pay for a summary."""
+    extents = window.extents or to_extents(window.items)
+    recalled = sum([extent.tokens for extent in extents if type(extent) is Recalled])
+    body = window.tokens - window.prefix_tokens - recalled
+    return recalled > 0 and body <= share(plan.room(window), plan.trigger_ratio)
+
+
+def _has_evictable(items: Sequence[Item], keep_first: int) -> bool:
+    return any(not unit.floor for unit in analyse(without_blocks(items), keep_first).units)
+
+
+def over_budget_reason(window: Window, plan: Plan) -> str | None:
+    """The reason why the window exceeds its budget: the part of the floor with which it first does.
+    `pinned_prefix` (system and pinned messages), `waiting_calls`, `newest_unit` or `question` (the
+    last user message and the first messages). None if the window fits."""
+    budget = plan.budget
+    if window.tokens <= budget:
+        return None
+    if window.prefix_tokens > budget:
+        return "pinned_prefix"
+    analysis = analyse(window.items)
+    tokens = window.prefix_tokens
+    tokens += sum(unit.tokens for unit in analysis.units if unit.waiting and not unit.in_prefix)
+    if tokens > budget:
+        return "waiting_calls"
+    tokens += sum(
+        unit.tokens for unit in analysis.newest if not unit.in_prefix and not unit.waiting
+    )
+    return "newest_unit" if tokens > budget else "question"
+
+
+SUMMARY_MESSAGES_MAX = 2
+"""A summary may have the model's reply to it. A longer replacement leaves as turns do."""
+
+
+def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
+    """Bring the window to its goal, or to its floor. Returns the messages that left."""
+    items = window.items
+    body = start = window.tokens - window.prefix_tokens
+    counted, size = analysis.counted, window.size_bytes
+    gone: set[int] = set()
+    cuts: Shortening | None = None
+    groups = _eviction_order(items, analysis)
+    if goal.keeps_summaries:
+        groups = deque(sorted(groups, key=lambda group: group[0].summary))
+    while groups:
+        is_tokens_alone = goal.allows(counted, len(items) - len(gone), size)
+        if is_tokens_alone and body <= goal.tokens:
+            break
+        group = groups.popleft()
+        if (
+            goal.keeps_summaries
+            and group[0].summary
+            and is_tokens_alone
+            and body <= goal.tokens_max
+        ):
+            break
+        positions = [position for unit in group for position in unit.positions]
+        rest = body - sum([unit.tokens for unit in group])
+        is_too_little = is_tokens_alone and rest < goal.tokens_min
+        if is_too_little or not groups:
+            pieces = _thinning_order(items, group)
+            if len(pieces) == 1 and is_tokens_alone:
+                tried = shorten(items, positions, goal.tokens - rest)
+                if rest + tried.tokens <= (goal.tokens_max if is_too_little else goal.tokens):
+                    cuts = tried
+                    break
+                if is_too_little:
+                    # The answer matters more than its question. Without the answer the question
+                    # would look open, so it stays alone only if it is open.
+                    answer = shorten(items, pieces[0][-1].positions, 0).tokens
+                    if rest + answer <= goal.tokens_max:
+                        pieces = [[unit] for unit in pieces[0]]
+                    elif not items[pieces[0][-1].positions[-1]].is_answer():
+                        pieces = [[unit] for unit in reversed(pieces[0])]
+            if len(pieces) > 1:
+                groups.extendleft(reversed(pieces))
+                continue
+        gone.update(positions)
+        body = rest
+        counted -= len(positions)
+        size -= window_bytes([items[position] for position in positions])
+    if cuts is not None and cuts.depths:
+        new = cuts.applied(items)
+        window.replace_items([item for position, item in enumerate(new) if position not in gone])
+    elif gone:
+        window.drop(gone, start - body)
+    return tuple(merged((items[position].seq, items[position].to_seq) for position in gone))
+
+
+def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
+    """The units that may leave, in groups that leave together."""
+    turns: dict[tuple[int, int], list[Unit]] = {}
+    conversations = _conversations(items)
+    questions = 0
+    summaries: list[list[Unit]] = []
+    last: list[list[Unit]] = []
+    for unit in analysis.units:
+        if unit.floor:
+            continue
+        first = items[unit.positions[0]]
+        if unit.summary and first.origin[0] in conversations:
+            questions += first.role == "user"
+            turns.setdefault((first.origin[0], questions), []).append(unit)
+        elif unit.summary:
+            summaries.append([unit])
+        elif unit.turn < analysis.last_turn:
+            # Units are sorted by their first item, so turns are in order too.
+            turns.setdefault((0, unit.turn), []).append(unit)
+        else:
+            last.append([unit])
+    return deque([*turns.values(), *summaries, *last])
+
+
+def _conversations(items: Sequence[Item]) -> set[int]:
+    """The versions of the replacements that are turns, not a summary: such as a window that a
+    client has edited and sent back. Positions tell it, also when the first turns have left."""
+    replaced = [item for item in items if item.kind == SUMMARY]
+    systems = Counter(item.origin[0] for item in replaced if item.role in SYSTEM_ROLES)
+    origins = (item.origin for item in replaced)
+    return {at for at, position in origins if position - systems[at] >= SUMMARY_MESSAGES_MAX}
+
+
+def _thinning_order(items: Sequence[Item], turn: list[Unit]) -> list[list[Unit]]:
+    """The units of a turn one by one, and at last its question with its last answer."""
+    roles = {unit: items[unit.positions[0]].role for unit in turn}
+    questions = [unit for unit in turn if roles[unit] == "user"]
+    answers = [unit for unit in turn if roles[unit] != "user" and roles[unit] not in SYSTEM_ROLES]
+    ends = questions[:1] + answers[-1:] or turn[-1:]
+    return [*([unit] for unit in turn if unit not in ends), ends]

@@ -1,0 +1,145 @@
+"""Chooses the range of a window that an external compactor replaces.
+
+Invariants: the range is valid for a rewrite (`ranges`), contains nothing of the floor, and consists
+of whole turns, oldest first. Only in the turn of the question are single units chosen. An earlier
+summary is part of the range, so that it is folded into the next one.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from context_windows.compaction.plan import Plan, is_above_trigger, share
+from context_windows.window.blocks import has_blocks, without_blocks
+from context_windows.window.items import SUMMARY, Item
+from context_windows.window.ranges import Range, Spans, merged, without
+from context_windows.window.units import Analysis, Unit, link
+from context_windows.window.window import Window
+
+GAIN_MIN = 0.1
+"""Minimum share of the room that a run must free. Less is not worth its price."""
+
+STARTS_MAX = 4
+"""Maximum number of turns at which a range may begin in one stretch of the window."""
+
+TRIES_MAX = 8
+"""Maximum number of ranges that are checked for one beginning."""
+
+
+class Choice(NamedTuple):
+    """The messages from `first` to `last` (inclusive), which cost `tokens` in the window, and the
+    maximum size of their replacement."""
+
+    first: int
+    last: int
+    tokens: int
+    result_tokens_max: int
+
+
+def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> Choice | None:
+    """The oldest turns that must go to bring the window to its target, or as many as there are.
+    None if that would gain too little. `max_tokens` limits the replacement."""
+    if has_blocks(window.items):
+        window = Window(without_blocks(window.items))
+        window.retotal()
+        if not is_above_trigger(window, plan):
+            return None
+    room = plan.room(window)
+    target = plan.target(window)
+    result = result_tokens_max(window, plan, max_tokens)
+    wanted = window.tokens - window.prefix_tokens - target + result
+    if wanted <= result:
+        return None
+    analysis = plan.analyse(window)
+    spans = Spans.of(window.items, link(window.items), last_seq)
+    best: Choice | None = None
+    for turns in _beginnings(analysis):
+        found = _prefix(turns, window.items, spans, wanted, result)
+        if found is not None and (best is None or found.tokens > best.tokens):
+            best = found
+        if best is not None and best.tokens >= wanted:
+            break
+    if best is None or best.tokens - result < max(1, share(room, GAIN_MIN)):
+        return None
+    # A rewrite that leaves the window above its budget is refused.
+    return best if window.tokens - best.tokens + result <= plan.budget else None
+
+
+def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
+    """The maximum size of a replacement. In a long turn a window has two, before and after the
+    question. If they took the whole target, the next long message would evict both."""
+    return min(max_tokens, plan.target(window) // 3)
+
+
+def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
+    """The oldest of the `evicted` messages that no item separates, and the seq at which their range
+    begins: that of the summary directly before them, if there is one."""
+    missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
+    if not missing:
+        return 0, []
+    first = missing[0][0]
+    end = min([item.seq for item in items if item.seq > first], default=missing[-1][1] + 1)
+    earlier = [item for item in items if 0 < item.seq < first and not item.in_prefix_itself]
+    if earlier and (before := max(earlier, key=lambda item: item.to_seq)).kind == SUMMARY:
+        first = before.seq
+    return first, [each for each in missing if each[0] < end]
+
+
+def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> list[Item]:
+    """The items that a replacement of the range [first, last] removes. `last_seq` is the newest seq
+    of the context. Blocks are left out: an erasure would not find their quotes in a summary."""
+    items = without_blocks(items)
+    inside = Spans.of(items, link(items), last_seq).positions_inside(first, last)
+    return [items[position] for position in sorted(inside)]
+
+
+def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
+    """Where a range may begin: at the first turn of a stretch, or at one of the next if a call that
+    still waits is tied to the first."""
+    for stretch in _stretches(analysis):
+        for start in range(min(len(stretch), STARTS_MAX)):
+            yield stretch[start:]
+
+
+def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
+    """The turns between two parts of the floor. The pinned prefix does not separate them, because
+    it keeps its positions in a rewrite."""
+    turns: list[list[Unit]] = []
+    turn = -1
+    for unit in analysis.units:
+        if unit.in_prefix:
+            continue
+        if unit.floor:
+            if turns:
+                yield turns
+            turns = []
+        elif turns and unit.turn == turn < analysis.last_turn:
+            turns[-1].append(unit)
+        else:
+            turns.append([unit])
+            turn = unit.turn
+    if turns:
+        yield turns
+
+
+def _prefix(
+    turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
+) -> Choice | None:
+    """The shortest valid range from the first turn on that has the wanted tokens; the longest one
+    if none has."""
+    count = tokens = 0
+    while count < len(turns) and tokens < wanted:
+        tokens += sum(unit.tokens for unit in turns[count])
+        count += 1
+    # Results that came late, and messages that returned, can tie a turn to later ones.
+    longer = range(count, min(len(turns), count + TRIES_MAX // 2) + 1)
+    shorter = range(count - 1, max(0, count - TRIES_MAX // 2), -1)
+    for tried in (*longer, *shorter):
+        positions = {
+            position for turn in turns[:tried] for unit in turn for position in unit.positions
+        }
+        first = min(items[position].seq for position in positions)
+        last = max(items[position].to_seq for position in positions)
+        if spans.is_valid(first, last) and spans.positions_inside(first, last) == positions:
+            tokens = sum(unit.tokens for turn in turns[:tried] for unit in turn)
+            return Choice(first, last, tokens, result)
+    return None

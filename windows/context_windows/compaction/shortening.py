@@ -1,0 +1,170 @@
+"""Makes the items of a window smaller: cuts long parts, and takes media out.
+
+The depth of a cut follows from the costs in the part's `PartInfo`; `messages.cuts` says what a cut
+part looks like. Media leaves for `clear_media`, and at the limit of a window's bytes.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from heapq import heapify, heappop, heappush
+from typing import NamedTuple
+
+from context_windows.messages.cuts import WHOLE_TOKENS_MAX
+from context_windows.messages.media import GENERATED_IMAGE
+from context_windows.messages.parts import CALL_AND_RESULT, REASONING, STEP_START, TEXT, UNSEEN
+from context_windows.window.items import LIVE, Item, edited
+from context_windows.window.units import Analysis
+
+LEFT_OUT = -1
+"""In place of the depth of a cut: the part leaves whole."""
+
+
+class Shortening(NamedTuple):
+    """Cuts that are chosen but not yet made."""
+
+    depths: Mapping[int, Mapping[int, int]]
+    """By the position of the item, and of the part in it."""
+    tokens: int
+    """The cost of all given items after the cuts."""
+
+    def applied(self, items: Sequence[Item]) -> list[Item]:
+        """The items with these cuts."""
+        new = list(items)
+        for position, depths in self.depths.items():
+            skipped = [part for part, depth in depths.items() if depth == LEFT_OUT]
+            new[position] = edited(items[position], skipped=skipped, cuts=depths.items())
+        return new
+
+
+def shorten(
+    items: Sequence[Item],
+    positions: Iterable[int],
+    tokens_max: int,
+    whole_calls: Container[str] = (),
+) -> Shortening:
+    """Cuts that bring the items at `positions` to `tokens_max`, or as near as possible. The largest
+    part is cut first, one depth at a time, so small parts stay whole. If the deepest cuts would
+    leave more than half of `tokens_max`, a message of several steps first loses the oldest.
+    The calls with the ids `whole_calls` and their results stay as they are."""
+    live = {position: items[position] for position in positions}
+    tokens = sum([item.tokens for item in live.values()])
+    chosen: dict[int, dict[int, int]] = {}
+    live = {position: item for position, item in live.items() if item.kind == LIVE}
+    gains = {
+        (position, part): _gain(item, part)
+        for position, item in live.items()
+        for part, info in item.active_parts()
+        if info.call_id not in whole_calls
+    }
+    least = tokens - sum(gains.values())
+    for position, step in _earlier_steps(live):
+        if tokens <= tokens_max or least <= tokens_max // 2:
+            break
+        for part in step:
+            if (position, part) in gains:
+                tokens -= items[position].part_tokens(part)
+                least -= items[position].part_tokens(part) - gains.pop((position, part))
+                chosen.setdefault(position, {})[part] = LEFT_OUT
+    largest = [
+        (-items[at].part_tokens(part), at, part, dict(items[at].cuts).get(part, 0))
+        for (at, part), gain in gains.items()
+        if gain
+    ]
+    heapify(largest)
+    while largest and tokens > tokens_max:
+        negative, position, part, depth = heappop(largest)
+        deeper = enumerate(items[position].parts[part].cut_tokens[depth:], depth + 1)
+        depth, cost = next((each for each in deeper if each[1] < -negative), (0, 0))
+        if depth:
+            tokens += cost + negative
+            chosen.setdefault(position, {})[part] = depth
+            heappush(largest, (-cost, position, part, depth))
+    return Shortening(chosen, tokens)
+
+
+def _gain(item: Item, part: int) -> int:
+    """The tokens that the deepest cut of a part saves."""
+    costs = item.parts[part].cut_tokens
+    if not costs or part in item.cleared or part in item.stripped:
+        return 0
+    return max(0, item.part_tokens(part) - min(costs))
+
+
+def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]:
+    """The parts of each step but the last, in messages that have calls with their results, as the
+    AI SDK's do. A step ends before a `step-start`, or after a call if the message has none."""
+    ids = Counter(info.call_id for item in items.values() for _, info in item.active_parts())
+    for position, item in items.items():
+        parts = list(item.active_parts())
+        calls = {at: info for at, info in parts if info.kind == CALL_AND_RESULT}
+        if sum([info.tokens - info.output_tokens for info in calls.values()]) <= WHOLE_TOKENS_MAX:
+            continue  # Cuts can make it short.
+        starts = {at for at, info in parts if info.type == STEP_START} or {at + 1 for at in calls}
+        last = max([at for at, info in parts if not info.is_unseen()], default=0)
+        step: list[int] = []
+        for part, info in parts:
+            if part in starts and part <= last:
+                yield position, step
+                step = []
+            # A part that is paired with another one stays (W2).
+            if info.kind in (TEXT, REASONING, UNSEEN) or (
+                part in calls and info.ended and ids[info.call_id] == 1
+            ):
+                step.append(part)
+
+
+PartPosition = tuple[int, int]
+"""The position of an item, and that of one of its parts."""
+
+
+def find_media(items: Sequence[Item]) -> list[PartPosition]:
+    """The parts whose media can be replaced by a note, oldest first."""
+    return [
+        (position, part)
+        for position, item in enumerate(items)
+        if item.kind == LIVE
+        for part, info in item.active_parts()
+        if info.bare_tokens and info.kind != TEXT
+        if not (info.fixed or part in item.stripped or part in item.cleared)
+    ]
+
+
+def stripped(
+    items: Sequence[Item], analysis: Analysis, chosen: Iterable[PartPosition]
+) -> list[Item]:
+    """The items without the media of these parts."""
+    parts: dict[int, list[int]] = defaultdict(list)
+    thoughts: dict[int, list[int]] = {}
+    for position, part in chosen:
+        parts[position].append(part)
+        if items[position].parts[part].type == GENERATED_IMAGE:
+            # OpenAI refuses reasoning without the item that it led to.
+            for before in analysis.unit_of[position].positions:
+                if before < position and items[before].kind == LIVE:
+                    infos = items[before].active_parts()
+                    thoughts[before] = [at for at, info in infos if info.kind == REASONING]
+    new = []
+    for position, item in enumerate(items):
+        if position in parts or position in thoughts:
+            item = edited(item, stripped=parts[position], skipped=thoughts.get(position, ()))
+            if item.is_blank():
+                continue
+        new.append(item)
+    return new
+
+
+def without_oldest_files(
+    items: Sequence[Item], analysis: Analysis, excess: int
+) -> list[Item] | None:
+    """The items without so many of their oldest files that their size falls by `excess`, or as near
+    as possible. None if no file can leave."""
+    chosen: list[PartPosition] = []
+    for position, part in find_media(items):
+        item = items[position]
+        is_new = not chosen or chosen[-1][0] != position
+        if is_new and excess <= 0:
+            break
+        if item.file_weight and not analysis.unit_of[position].floor:
+            chosen.append((position, part))
+            excess -= item.file_weight if is_new else 0
+    return stripped(items, analysis, chosen) if chosen else None

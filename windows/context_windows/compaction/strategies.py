@@ -1,0 +1,202 @@
+"""The built-in strategies, by name and configuration.
+
+`parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
+`Strategy`, which compaction runs when commands are applied. Each strategy has a revision number.
+Its behaviour changes only with a new revision. `summarize` and `webhook` run outside
+(`compactors`), so here they only have their configuration checked.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, get_args
+from zlib import crc32
+
+import msgspec
+
+from context_windows.compaction.compactors import COMPACTORS, Compactor
+from context_windows.compaction.edits import (
+    ClearMedia,
+    ClearToolResults,
+    SkipParts,
+    shorten_outputs,
+)
+from context_windows.compaction.options import (
+    KEEP_FIRST_MAX,
+    ClearMediaOption,
+    ClearToolResultsOption,
+    SkipPartsOption,
+    StrategyConfig,
+    check_names,
+    check_range,
+)
+from context_windows.compaction.plan import Edit, Strategy
+from context_windows.errors import InvalidPolicy
+
+LIMIT_MAX = 1_000_000
+
+
+class BuiltInConfig(StrategyConfig, frozen=True):
+    """The configuration of a strategy that runs in the state machine."""
+
+    def strategy(self, field: str) -> Strategy:
+        """The strategy without the common options. Raises `InvalidPolicy` for an invalid value.
+        `field` is the config's path."""
+        raise NotImplementedError
+
+
+class LastNConfig(BuiltInConfig, frozen=True):
+    """`limit`: maximum number of messages, without system, pinned and the last user message. Above
+    it the oldest turns leave."""
+
+    limit: int | None = None
+
+    def strategy(self, field: str) -> Strategy:
+        check_range(self.limit, 1, LIMIT_MAX, f"{field}.limit")
+        return Strategy(limit=self.limit)
+
+
+class SkipPartsConfig(BuiltInConfig, frozen=True):
+    """`kinds`: prefixes of the part types to leave out; `skip_kinds` is an alias. The newest
+    `keep_last` messages stay whole. `limit` as in `last_n`."""
+
+    kinds: list[str] | None = None
+    skip_kinds: list[str] | None = None
+    keep_last: int = 0
+    limit: int | None = None
+
+    def strategy(self, field: str) -> Strategy:
+        if (self.kinds is None) == (self.skip_kinds is None):
+            raise InvalidPolicy(
+                f"{field}.kinds must list the part types to leave out, such as ['reasoning'];"
+                " skip_kinds is an alias, so give only one of them.",
+                field=f"{field}.kinds",
+            )
+        kinds = self.kinds if self.kinds is not None else self.skip_kinds or []
+        SkipPartsOption(kinds, self.keep_last).check(field)
+        check_range(self.limit, 1, LIMIT_MAX, f"{field}.limit")
+        return Strategy((SkipParts(tuple(kinds), self.keep_last),), self.limit)
+
+
+class SemanticConfig(LastNConfig, frozen=True):
+    """The oldest turns leave as in `last_n`, and their best sentences stay as notes."""
+
+    def strategy(self, field: str) -> Strategy:
+        return replace(LastNConfig.strategy(self, field), notes=True)
+
+
+class ManualConfig(BuiltInConfig, frozen=True):
+    """The client compacts, and the store evicts only above the budget."""
+
+    def strategy(self, field: str) -> Strategy:
+        return Strategy(manual=True)
+
+
+class AgentConfig(BuiltInConfig, frozen=True):
+    """The present task stays, and so do the results of `exclude_tools`."""
+
+    exclude_tools: list[str] = msgspec.field(default_factory=list)
+    identifiers: bool = True
+
+    def strategy(self, field: str) -> Strategy:
+        check_names(self.exclude_tools, f"{field}.exclude_tools")
+        tools = frozenset(self.exclude_tools)
+        return Strategy((shorten_outputs,), keeps_task=True, kept_tools=tools)
+
+
+_CONFIGS: dict[str, type[BuiltInConfig | Compactor]] = {
+    "last_n": LastNConfig,
+    "agent": AgentConfig,
+    "skip_parts": SkipPartsConfig,
+    "semantic": SemanticConfig,
+    "manual": ManualConfig,
+    **COMPACTORS,
+}
+STRATEGY_NAMES = tuple(sorted(_CONFIGS))
+DEFAULT_STRATEGY = Strategy()
+"""`last_n` without a limit, for contexts without a policy."""
+
+_INSTEAD = {
+    "clear_tool_results": "use 'last_n' with the config {\"clear_tool_results\": true}",
+    "clear_media": "use 'last_n' with the config {\"clear_media\": true}",
+    "pipeline": "any strategy takes the options skip_parts, clear_media and clear_tool_results",
+    "plugin": "serve your function over HTTP, and use 'webhook'",
+    "worker": "use 'manual', and let your worker compact the windows that have needs_compaction",
+}
+"""What to write instead of a name that is no strategy."""
+
+
+def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") -> Strategy:
+    """The strategy with this name and config. Raises `InvalidPolicy` with the path of the invalid
+    field and the valid values."""
+    if name not in _CONFIGS:
+        advice = _INSTEAD.get(name, f"use one of {', '.join(STRATEGY_NAMES)}")
+        raise InvalidPolicy(f"There is no strategy {name!r}; {advice}.", field="strategy")
+    parsed = _convert(_CONFIGS[name], config, field)
+    if isinstance(parsed, Compactor):
+        parsed.check(field)
+        strategy = Strategy(manual=True, compactor=parsed)
+    else:
+        strategy = parsed.strategy(field)
+    strategy = _with_options(strategy, parsed, field)
+    if strategy == DEFAULT_STRATEGY:
+        return strategy
+    removing = msgspec.structs.asdict(parsed)
+    if strategy.compactor:
+        # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
+        removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
+    return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
+
+
+def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:
+    """The strategy with the common options. Their edits come before its own."""
+    check_range(config.keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
+    edits: list[Edit] = []
+    kept_tools = strategy.kept_tools
+    if parts := config.skip_parts:
+        parts.check(f"{field}.skip_parts")
+        edits.append(SkipParts(tuple(parts.kinds), parts.keep_last))
+    if media := config.clear_media:
+        media = ClearMediaOption() if media is True else media
+        media.check(f"{field}.clear_media")
+        edits.append(ClearMedia(media.keep_last))
+    if results := config.clear_tool_results:
+        results = ClearToolResultsOption() if results is True else results
+        results.check(f"{field}.clear_tool_results")
+        kept_tools |= frozenset(results.exclude_tools)
+        edits.append(ClearToolResults(results.keep_last, kept_tools, results.clear_at_least))
+    return replace(
+        strategy,
+        edits=(*edits, *strategy.edits),
+        kept_tools=kept_tools,
+        keep_first=config.keep_first,
+        identifiers=config.identifiers,
+        compress=config.compress,
+    )
+
+
+def _convert(
+    kind: type[BuiltInConfig | Compactor], config: Mapping[str, Any], field: str
+) -> BuiltInConfig | Compactor:
+    try:
+        return msgspec.convert(config, kind)
+    except msgspec.ValidationError as error:
+        text = str(error)
+        where = text.rpartition("`$")[2].rstrip("`") if "`$" in text else ""
+        valid = _valid_values(kind, where)
+        raise InvalidPolicy(
+            f"{field}{where}: {text.split(' - at ')[0]}{valid and f'; valid: {valid}'}.",
+            field=field + where,
+        ) from None
+
+
+def _valid_values(kind: type, where: str) -> str:
+    """The fields of a configuration or of its option `where`, or the values of its field `where` if
+    they are words."""
+    fields = {f".{field.name}": field.type for field in msgspec.structs.fields(kind)}
+    if not where:
+        return ", ".join(name[1:] for name in fields)
+    values = [each for arg in get_args(fields.get(where)) for each in get_args(arg) or [arg]]
+    for value in values:
+        if isinstance(value, type) and issubclass(value, msgspec.Struct):
+            return f"an object with {_valid_values(value, '')}"
+    return ", ".join(value for value in values if isinstance(value, str))

@@ -1,0 +1,61 @@
+"""Messages of every SDK in, requests for every provider out.
+
+    incoming = read({"role": "user", "content": "Hello"})[0]        # the shape tells the format
+    window = write_window(messages, "openai", model="gpt-5.2")
+    client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
+
+`read` gives what the store keeps, `write_history` gives back what came in, and `write_window` what
+a provider accepts, in four steps: `intake` replaces what the model does not take, `messages.parts`
+reads the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
+`acceptance`, and `dialects` writes them. `begin` gives the same writer for a window that grows.
+
+Everything here is a function of its arguments: no I/O, clock or randomness.
+"""
+
+from context_windows.formats.registry import (
+    FORMATS,
+    PARTS,
+    WITH_CONTENT,
+    Incoming,
+    as_it_came,
+    has_source,
+    read,
+    recognise,
+    sent_beside,
+    with_metadata,
+)
+from context_windows.formats.turns import unknown_members
+from context_windows.formats.writer import (
+    ProviderWindow,
+    Step,
+    Writer,
+    Written,
+    begin,
+    trace_history,
+    write_history,
+    write_window,
+)
+from context_windows.messages.shapes import FormatError
+
+__all__ = [
+    "FORMATS",
+    "PARTS",
+    "WITH_CONTENT",
+    "FormatError",
+    "Incoming",
+    "ProviderWindow",
+    "Step",
+    "Writer",
+    "Written",
+    "as_it_came",
+    "begin",
+    "has_source",
+    "read",
+    "recognise",
+    "sent_beside",
+    "trace_history",
+    "unknown_members",
+    "with_metadata",
+    "write_history",
+    "write_window",
+]

@@ -1,0 +1,713 @@
+"""The order that providers ask for.
+
+`arrange` is the second of the three steps from stored messages to a provider's request. It holds
+for every format; what differs between them comes as `ModelRules`. Invariant: messages appended
+behind what a model has answered change nothing before that answer, unless they bring an older call
+its result.
+"""
+
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+from context_windows.formats import acceptance
+from context_windows.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
+from context_windows.formats.registry import sent_original
+from context_windows.formats.templates import for_template
+from context_windows.formats.turns import (
+    AS_USER,
+    ASSISTANT,
+    OPENING_TEXT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    CrossesSeam,
+    LastTurn,
+    Omissions,
+    Seam,
+    Turn,
+)
+from context_windows.messages.cuts import CUT_TEXT
+from context_windows.messages.outputs import contents
+from context_windows.messages.parts import (
+    APPROVAL_REQUEST,
+    APPROVAL_RESPONSE,
+    CALL,
+    CLAUDE_TOOL_CHANGES,
+    DENIED_TEXT,
+    MARKER_TEXT,
+    NO_OUTPUT,
+    OTHER,
+    PROGRAM,
+    PROGRAM_OUTPUT,
+    REASONING,
+    RESULT,
+    TEXT,
+    Piece,
+    Signature,
+    is_hosted,
+    text_piece,
+    to_pieces,
+)
+from context_windows.messages.rewrites import Rewrite, is_overtaken
+from context_windows.messages.shapes import (
+    NO_ID,
+    Message,
+    Part,
+    compact,
+    source_format,
+    string_or_empty,
+)
+from context_windows.models.names import plain_name
+
+_SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
+
+MAKERS: dict[str, tuple[str, ...]] = {
+    "anthropic": ("claude",),
+    "google": ("gemini",),
+    "openai": ("gpt", "o", "codex", "chatgpt"),
+}
+"""Beginnings of the names of models whose signatures a provider reads."""
+
+
+class Target(NamedTuple):
+    """For whom messages are arranged."""
+
+    rules: ModelRules
+    model: str = ""
+    """Its plain name, "" if unknown."""
+    rewrites: tuple[Rewrite, ...] = ()
+    """Those of the window."""
+    format: str = ""
+    """Of the request."""
+    tool_names: Mapping[str, str] = MappingProxyType({})
+    """By call id, for results in a history whose calls are elsewhere."""
+    alias: str | None = None
+    """The app's own name for the model, under which a server may sign its answers."""
+    app_names: Mapping[str, str] = MappingProxyType({})
+    """The app's own names of tools, by the names under which a model calls them."""
+
+    @property
+    def is_claude(self) -> bool:
+        return self.model.startswith(MAKERS["anthropic"]) or self.format == "anthropic"
+
+    @property
+    def takes_tool_changes(self) -> bool:
+        """Whether Claude's changes of tools can be sent. They need system messages in the middle of
+        a conversation. Without a model, the app that wrote them knows best."""
+        has_place = not self.model or self.rules.system == acceptance.BETWEEN
+        return self.rules.is_history or (self.format == "anthropic" and has_place)
+
+    def _writer(self, message: Message) -> str | None:
+        """The plain name of the model that wrote a message, if that says it."""
+        writer = message["metadata"].get("model")
+        if not isinstance(writer, str):
+            return None
+        return self.model if writer == self.alias else plain_name(writer)
+
+    def is_other_writer(self, message: Message) -> bool:
+        """Whether the message says that another model wrote it."""
+        return bool(self.model) and self._writer(message) not in (None, self.model)
+
+    def reads(self, signature: Signature, piece: Piece) -> bool:
+        """Whether the model accepts the signature of a piece: it is its own, and what stood before
+        it still does."""
+        message = piece.message
+        is_bound = self.rules.bound_thinking and signature.provider == "anthropic"
+        if is_bound and self._is_before_rewrite(message, piece.position):
+            return False
+        came_in = source_format(message) or self.format
+        if is_bound and came_in.removesuffix("-model") != self.format.removesuffix("-model"):
+            return False  # Another SDK writes what stood before it in another way.
+        writer = self._writer(message)
+        if writer is None:
+            return True
+        if self.model:
+            return writer == self.model
+        return writer.startswith(MAKERS[signature.provider])
+
+    def _is_before_rewrite(self, message: Message, position: int) -> bool:
+        """Whether the model wrote a part for a window that has changed before it since, or for one
+        without the messages that came while it wrote."""
+        return position < message.get("overtaken", 0) or is_overtaken(
+            self.rewrites, message["seq"], message.get("window_version")
+        )
+
+    def takes(self, part: Part) -> bool:
+        """Whether a `custom` part of the AI SDK, such as `anthropic.message_start`, is for the
+        model's provider. Packages of others may refuse the whole conversation."""
+        if part["type"] != "custom" or not self.model:
+            return True
+        provider = string_or_empty(part.get("kind")).partition(".")[0]
+        return self.model.startswith(MAKERS.get(provider, ()))
+
+    def shares_tools_with(self, message: Message) -> bool:
+        """Whether the tools that the writer's provider ran are the model's provider's too."""
+        writer = self._writer(message)
+        if not self.model:
+            return True
+        if writer is None:
+            return self.model.startswith(MAKERS["anthropic"] + MAKERS["openai"])
+        return writer.partition("-")[0] == self.model.partition("-")[0]
+
+
+def arrange(
+    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
+) -> Arrangement:
+    """Put the messages behind a seam into turns, each result to its call, and system text where it
+    may stand. Moves the seam. Raises `CrossesSeam`."""
+    turns: list[Turn] = []
+    calls = Calls(target.rules, seam, omitted)
+    arrivals = Arrivals(messages, seam, omitted)
+    for message in messages:
+        speaker = _SPEAKERS.get(message["role"], USER)
+        if arrivals.pending:
+            arrivals.announce(turns, message, speaker)
+        if "shortened" in message:
+            omitted.add_message(message, "shortened to fit the budget; the history has all of it")
+        turn: Turn | None = None
+        for piece in _read(message, target, omitted):
+            kind = piece.kind
+            if piece.signature and not target.reads(piece.signature, piece):
+                piece.signature, piece.is_refused = None, True
+                why = "a signature that the model would refuse"
+                if kind != REASONING:  # The dialects report reasoning.
+                    omitted.add_message(message, why, piece.position)
+            if kind == RESULT:
+                if calls.add_result(piece):
+                    if turns and not omitted.has(piece) and piece.value != MARKER_TEXT:
+                        arrivals.note(piece, turns[-1])
+                else:
+                    turns.append(_late(piece, target, omitted))
+                    turn = None
+                continue
+            if kind == OTHER and piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
+                calls.approve(piece)
+                continue
+            if kind == OTHER and _is_tool_change(piece) and not target.takes_tool_changes:
+                omitted.add(piece, "a change of tools that the model cannot read")
+                continue
+            if kind == CALL and is_hosted(piece) and not target.shares_tools_with(message):
+                piece.is_refused = True
+                omitted.add(piece, "a call that another provider ran, sent as the app's")
+            if kind == OTHER and not target.takes(piece.part):
+                piece.is_refused = True
+            by = ASSISTANT if kind == CALL or _is_program_item(piece) else speaker
+            if kind == CALL and not turns and seam.turn == (ASSISTANT, False):
+                raise CrossesSeam  # It would continue that turn.
+            joined = None
+            if turn is None and by == ASSISTANT and turns:
+                joined = _continued(turns[-1], piece)
+            if joined is not None:
+                turn = joined
+            elif turn is None or turn.speaker != by or _begins_step(piece, turn):
+                turn = Turn(by, message, [], [], [])
+                if by == ASSISTANT:
+                    calls.begin_turn()
+                    if turns and turns[-1].speaker == ASSISTANT:
+                        turn.pieces = _loose_reasoning(turns[-1])
+                turns.append(turn)
+            turn.pieces.append(piece)
+            if kind == CALL:
+                turn.calls.append(piece)
+                calls.ask(piece, turn)
+    may_go_on = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
+    seam.is_firm = not (may_go_on or arrivals.pending)
+    arrivals.announce(turns)
+    calls.move_seam()
+    return _finished(turns, target, seam, omitted)
+
+
+def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
+    """The pieces of a message, with its original if it goes back as it came."""
+    if target.rules.is_history:
+        return to_pieces(message)
+    role, original = message["role"], sent_original(target.format, target.model, message)
+    is_other = (
+        role == ASSISTANT and "model" in message["metadata"] and target.is_other_writer(message)
+    )
+    if is_other and target.format in _OF_MANY_PROVIDERS and "source" in message:
+        original = None
+
+    def keeps_blank(piece: Piece) -> bool:
+        is_signed = target.format == "gemini" and piece.signature is not None and not is_other
+        is_taken = target.format in _WITH_BLANKS and target.rules.is_openai
+        if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
+            return True
+        omitted.add(piece, "blank text")
+        return False
+
+    pieces = to_pieces(message, keeps_blank)
+    for piece in pieces:
+        piece.original, piece.by_other_model = original, is_other
+        if piece.part.get("item") in _PROGRAM_ITEMS:
+            _read_program(piece)
+        if piece.kind == RESULT:
+            _report_stand_in(piece, omitted)
+    if original is None and not (
+        target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
+    ):
+        omitted.add_lost_members(message, pieces, target.format)
+    if role not in _ROLES:
+        omitted.add_message(message, "sent as a user's message")
+    return pieces
+
+
+def _read_program(piece: Piece) -> None:
+    """OpenAI gets a program and its output where they came, around the program's calls. For other
+    formats they are a call and a result of the app."""
+    if piece.original is not None and piece.original.get("type") in _PROGRAM_ITEMS:
+        piece.kind, piece.part = OTHER, piece.original
+    else:
+        piece.part = {name: each for name, each in piece.part.items() if name != "providerExecuted"}
+
+
+def _is_program_item(piece: Piece) -> bool:
+    return piece.part is piece.original and piece.part["type"] in _PROGRAM_ITEMS
+
+
+_PROGRAM_ITEMS = (PROGRAM, PROGRAM_OUTPUT)
+_ROLES = {*_SPEAKERS, USER, "tool"}
+_OF_MANY_PROVIDERS = ("openai", "langchain")
+"""Formats in which one model's unknown fields may be refused by another."""
+_WITH_BLANKS = ("openai", "openai-responses")
+
+_STAND_IN = f"an empty result sent as {NO_OUTPUT}"
+
+
+def _report_stand_in(result: Piece, omitted: Omissions) -> None:
+    value, why = result.value, _STAND_IN
+    if value == NO_OUTPUT:  # The window has it so already.
+        omitted.add_message(result.message, why, result.position)
+    elif "state" not in result.part and (
+        value is None or (isinstance(value, str) and (not value or value.isspace()))
+    ):
+        omitted.add(result, why)
+
+
+def _late(result: Piece, target: Target, omitted: Omissions) -> Turn:
+    """A result that stands where it came. Most providers take it as text only."""
+    message = result.message
+    if target.rules.is_history:
+        result.name = target.tool_names.get(result.call_id) or result.name or result.call_id
+        call = Piece(CALL, {"type": "tool_call"}, message, result.position, call_id=result.call_id,
+                     name=result.name, results=(result,))  # fmt: skip
+        return Turn(ASSISTANT, message, [], [call], [result])
+    if target.rules.late_results:
+        return Turn(USER, message, [result])
+    omitted.add(result, "a later result sent as a user's text")
+    return Turn(USER, message, _late_text(result))
+
+
+def _late_text(result: Piece) -> list[Piece]:
+    message, position = result.message, result.position
+    label = text_piece(f"[later result of {result.name or result.call_id}]", message, position)
+    value = contents(result)
+    return (
+        [label, text_piece(value, message, position)] if isinstance(value, str) else [label, *value]
+    )
+
+
+def _continued(last: Turn, piece: Piece) -> Turn | None:
+    """The last turn if a model's piece belongs to it, though it comes in a message of its own:
+    reasoning, a text and parallel calls are items of their own in OpenAI's responses."""
+    if last.speaker != ASSISTANT:
+        return None
+    if last.calls:
+        goes_on = piece.kind in (CALL, REASONING) or _is_program_item(piece)
+        return last if goes_on and not last.results else None
+    is_reasoning = all(each.kind == REASONING for each in last.pieces)
+    return last if piece.kind == CALL or is_reasoning else None
+
+
+def _begins_step(piece: Piece, turn: Turn) -> bool:
+    """Whether a piece of the same message begins a new step of the model."""
+    return piece.after_step or (bool(turn.results) and piece.kind != CALL)
+
+
+def _loose_reasoning(last: Turn) -> list[Piece]:
+    """Take the reasoning at the very end of a turn, which was for what comes next."""
+    loose: list[Piece] = []
+    while last.pieces and last.pieces[-1].kind == REASONING:
+        loose.insert(0, last.pieces.pop())
+    return loose
+
+
+def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions) -> Arrangement:
+    rules = target.rules
+    if rules.is_history:
+        return Arrangement([turn for turn in turns if turn.pieces or turn.calls], seam)
+    for turn in turns:
+        for piece in turn.pieces:
+            if piece.kind == REASONING:
+                for loose in reversed(_loose_reasoning(turn)):  # The answer was cut off there.
+                    omitted.add(loose, "reasoning that led to nothing")
+                _drop_reasoning_of_cuts(turn, omitted)
+                break
+    turns = [turn for turn in turns if turn.pieces]
+    waiting = _close(turns, seam, omitted)
+    if waiting:  # so that the results can be appended
+        last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
+        if rules.bound_thinking and any(piece.signature for piece in turns[last].pieces):
+            for piece in (piece for turn in turns[last + 1 :] for piece in turn.pieces):
+                omitted.add(piece, "system text behind a call that waits for its result")
+            del turns[last + 1 :]
+        for turn in turns[last + 1 :]:
+            omitted.add_message(turn.message, "moved before the calls that wait")
+        turns.append(turns.pop(last))
+        seam.is_firm = False
+    others = [turn for turn in turns if not _changes_tools(turn)]
+    systems = 0
+    while not seam.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
+        systems += 1
+    if rules.system != acceptance.ANYWHERE:
+        _place_system_text(others, systems, seam.turn, rules, omitted)
+    if len(others) < len(turns):
+        turns = _place_tool_changes(turns, seam, omitted)
+    if not seam.has_begun and systems < len(turns):
+        seam.has_begun, first = True, turns[systems]
+        if first.speaker != USER and (rules.opens_with_user or first.calls):
+            turns.insert(systems, _added_turn(OPENING_TEXT, seq=None, id="start"))
+            omitted.add_message(first.message, f"{OPENING_TEXT} added before it")
+    if turns:
+        seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
+        if seam.turn == (ASSISTANT, False):
+            _trim_answer(turns[-1].pieces[-1], target, seam, omitted)
+    if rules.alternates or not rules.tools:
+        turns = for_template(turns, rules, seam, omitted)
+    seam.ends_with = _ends_with(turns, seam.ends_with)
+    return Arrangement(turns, seam, waiting)
+
+
+def _trim_answer(last: Piece, target: Target, seam: Seam, omitted: Omissions) -> None:
+    """Claude refuses a request that ends with an answer's white space. The AI SDK trims it."""
+    is_refused = last.kind == TEXT and last.text[-1:].isspace() and target.is_claude
+    if is_refused and not target.format.startswith("ai-sdk"):
+        last.text, seam.is_firm = last.text.rstrip(), False
+        last.part = {**last.part, "text": last.text}
+        omitted.add(last, "white space at the end of the last answer")
+
+
+def _ends_with(turns: list[Turn], earlier: str) -> str:
+    """Who speaks last, but for system text behind it. Results are a user's."""
+    for turn in reversed(turns):
+        if turn.speaker != SYSTEM:
+            answered = turn.calls and any(c.results and not is_hosted(c) for c in turn.calls)
+            is_output = turn.pieces and turn.pieces[-1].part["type"] == PROGRAM_OUTPUT
+            return USER if answered or is_output else turn.speaker
+    return earlier or (SYSTEM if turns else "")
+
+
+def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
+    """Leave out OpenAI's reasoning before a shortened item. That has lost its id, and OpenAI
+    refuses reasoning without the item that followed it."""
+    is_before_cut = False
+    for position in reversed(range(len(turn.pieces))):
+        piece = turn.pieces[position]
+        if piece.kind != REASONING:
+            is_before_cut = "shortened" in piece.message and CUT_TEXT in (
+                piece.text or compact(piece.value)
+            )
+        elif is_before_cut and piece.signature and piece.signature.provider == "openai":
+            omitted.add(turn.pieces.pop(position), "reasoning that led to a shortened item")
+
+
+def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
+    """Give calls without a result a marker, but for those in the last turn: they still wait, and
+    are returned. The app cannot run a program, so none is returned."""
+    last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
+    waiting: list[Piece] = []
+    for turn in turns:
+        for call in turn.calls:
+            if call.results:
+                continue
+            if turn is last and call.part.get("item") != PROGRAM:
+                waiting.append(call)
+            else:
+                seam.is_firm = seam.is_firm and turn is not last  # The program's calls may follow.
+                _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
+                omitted.add_message(call.message, _MARKER_ADDED, call.position)
+    return waiting
+
+
+def _place_system_text(
+    turns: list[Turn], start: int, before: LastTurn, rules: ModelRules, omitted: Omissions
+) -> None:
+    """Make system text from `start` on a user's, where the model takes none."""
+    is_between = rules.system == acceptance.BETWEEN
+    if is_between and before.speaker == SYSTEM and _next_speaker(turns, 0) == USER:
+        raise CrossesSeam
+    for position in range(start, len(turns)):
+        turn = turns[position]
+        if turn.speaker != SYSTEM:
+            continue
+        if position:
+            before = LastTurn(turns[position - 1].speaker, bool(turns[position - 1].calls))
+        if is_between:
+            stays = before != (ASSISTANT, False) and _next_speaker(turns, position) != USER
+        else:
+            stays = rules.system == acceptance.AFTER_USER and before.speaker != ASSISTANT
+        if not stays:
+            turn.speaker = USER
+            omitted.add_message(turn.message, AS_USER)
+
+
+def _is_tool_change(piece: Piece) -> bool:
+    return piece.part["type"] in CLAUDE_TOOL_CHANGES
+
+
+def _changes_tools(turn: Turn) -> bool:
+    return turn.speaker == SYSTEM and any(map(_is_tool_change, turn.pieces))
+
+
+def _place_tool_changes(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Turn]:
+    """The turns with each change of tools at the next position where Claude takes a system message:
+    behind a user's message, and not before another one. The change has often outlived its own turn,
+    and it can be neither a user's text nor part of the system prompt."""
+    placed: list[Turn] = []
+    held: list[Turn] = []
+    follows_user = seam.has_begun and seam.turn != (ASSISTANT, False)
+    for position, turn in enumerate(turns):
+        (held if _changes_tools(turn) else placed).append(turn)
+        if turn.speaker != SYSTEM:
+            is_answered = bool(turn.calls) and all(call.results for call in turn.calls)
+            follows_user = turn.speaker == USER or is_answered
+        if held and follows_user and _next_speaker(turns, position + 1) != USER:
+            for each in held if turn.speaker != SYSTEM else ():
+                omitted.add_message(each.message, "moved behind the next message of a user")
+            placed += held
+            held = []
+    for turn in held:
+        omitted.add_message(turn.message, "a change of tools waits for the next message of a user")
+        seam.is_firm = False
+    return placed
+
+
+def _next_speaker(turns: list[Turn], position: int) -> str:
+    return next((turn.speaker for turn in turns[position:] if turn.speaker != SYSTEM), "")
+
+
+def _added_turn(text: str, **members: Any) -> Turn:
+    """A user's turn that no stored message has. `members` are those of its message."""
+    part = {"type": "text", "text": text}
+    message = {**members, "role": USER, "parts": [part], "metadata": {}}
+    return Turn(USER, message, [Piece(TEXT, part, message, 0, text)])
+
+
+# --- finding the call that a result answers -----------------------------------------------------
+
+_MARKER_ADDED = "a marker for a missing result added"
+_RENAMED = "call id changed"
+
+_Asked = list[tuple[Piece, Turn]]
+"""The calls of one id, each with its turn."""
+
+
+class Calls:
+    """The calls of a window so far. They get their ids for the request here."""
+
+    def __init__(self, rules: ModelRules, seam: Seam, omitted: Omissions) -> None:
+        self._seam = seam
+        self._is_by_turn = rules.call_ids in (ANY_ID, OWN_ID)
+        self._rules = rules
+        self._omitted = omitted
+        self._counts: dict[str, int] = {}
+        self._by_id: dict[str, _Asked] = {}
+        self._by_approval: dict[str, tuple[Piece, Turn]] = {}
+
+    def begin_turn(self) -> None:
+        """Forget which ids were used, where they only have to be unique in a turn."""
+        if self._is_by_turn:
+            self._counts.clear()
+
+    def ask(self, call: Piece, turn: Turn) -> None:
+        given = call.call_id
+        self._by_id.setdefault(given, []).append((call, turn))
+        if self._rules.is_history:
+            return
+        before = self._counts.get(given, 0)
+        self._counts[given] = before + 1
+        if not self._is_by_turn:
+            before += self._seam.calls.count(given)
+        call.call_id = request_id(self._rules.call_ids, given, before)
+        if call.call_id != given or given == NO_ID:
+            self._omitted.add_message(call.message, _RENAMED, call.position)
+        # Gemini's own names may have dots and colons.
+        is_geminis = call.original is not None and "parts" in call.original
+        if not is_geminis and tool_name(call.name) != call.name:
+            call.name = tool_name(call.name)
+            self._omitted.add_message(call.message, "tool renamed", call.position)
+
+    def add_result(self, result: Piece) -> bool:
+        """Give the result to the latest call of its id that has none. True if it has found its
+        call; else it stands where it came: a later one of a call that was running, and in a
+        history one whose call is on another page."""
+        calls = self._by_id.get(result.call_id)
+        if calls is None or calls[-1][0].results:
+            calls = self._with_settled(result.call_id, calls)
+        if calls is None and self._rules.is_history:
+            return False
+        if calls is None:
+            is_approval = result.call_id in self._by_approval
+            if not is_approval and not self._seam.approvals.count(result.call_id):
+                self._omitted.add(result, "a result whose call is not in the window")
+            return True
+        call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
+        if call.results and result.value == MARKER_TEXT:
+            return True  # A person refused the call. The store waits for a result nevertheless.
+        if result.value == MARKER_TEXT:
+            self._omitted.add_message(call.message, _MARKER_ADDED, call.position)
+        elif result.call_id != call.call_id or result.call_id == NO_ID:
+            self._omitted.add_message(result.message, _RENAMED, result.position)
+        result.call_id, result.name = call.call_id, call.name
+        if call.results:
+            if _is_running(call):
+                return False
+            self._omitted.add(call.results[0], "a result that a later one replaces")
+            turn.results = [each for each in turn.results if each is not call.results[0]]
+        _give(result, call, turn)
+        return True
+
+    def _with_settled(self, given: str, calls: _Asked | None) -> _Asked | None:
+        """The calls that a result may answer, if the latest one behind the seam has its own."""
+        seam = self._seam
+        if seam.unanswered_calls.count(given):
+            raise CrossesSeam
+        if calls is not None or not seam.calls.count(given):
+            return calls
+        if given not in seam.running_calls:
+            raise CrossesSeam
+        call_id, name = seam.running_calls[given]
+        first = Piece(RESULT, {"status": "running"}, {}, 0)
+        call = Piece(CALL, {}, {}, 0, call_id=call_id, name=name, results=(first,))
+        return [(call, Turn(ASSISTANT, {}, []))]
+
+    def approve(self, approval: Piece) -> None:
+        """Keep the AI SDK's question to a person, or the answer, with its call. A refusal is the
+        call's result."""
+        part = approval.part
+        approval_id = string_or_empty(part.get("approvalId"))
+        if part["type"] == APPROVAL_REQUEST:
+            given = string_or_empty(part.get("toolCallId"))
+            if calls := self._by_id.get(given):
+                self._by_approval[approval_id] = calls[-1]
+            elif self._seam.calls.count(given):
+                raise CrossesSeam
+        call, turn = self._by_approval.get(approval_id) or (None, None)
+        if call is None or turn is None:
+            if self._seam.approvals.count(approval_id):
+                raise CrossesSeam
+            self._omitted.add(approval, "an approval whose call is not in the window")
+            return
+        renamed = {"toolCallId": call.call_id} if "toolCallId" in part else {}
+        call.approvals = (*call.approvals, {**part, **renamed})
+        if part.get("approved") is False and not call.results:
+            reason = part.get("reason") or DENIED_TEXT
+            _give(_result_for(call, approval.message, reason, is_error=True), call, turn)
+
+    def move_seam(self) -> None:
+        """Note the calls in the seam. Those without a result must not have their marker yet."""
+        if not self._by_id:
+            return
+        seam = self._seam
+        asked = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
+        seam.calls = seam.calls.plus(given for given, _ in asked)
+        unanswered = (given for given, call in asked if not call.results)
+        seam.unanswered_calls = seam.unanswered_calls.plus(unanswered)
+        seam.approvals = seam.approvals.plus(self._by_approval)
+        if seam.running_calls or any(_is_running(call) for _, call in asked):
+            running = dict(seam.running_calls)
+            for given, call in asked:
+                running.pop(given, None)
+                if _is_running(call):
+                    running[given] = call.call_id, call.name
+            seam.running_calls = running
+
+
+def _first_open(calls: _Asked) -> tuple[Piece, Turn]:
+    """The call that the next result answers. Those of one turn are answered in their order."""
+    call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
+    return next((one for one, of in calls if of is turn and not one.results), call), turn
+
+
+def _is_running(call: Piece) -> bool:
+    return bool(call.results) and call.results[0].part.get("status") == "running"
+
+
+def _give(result: Piece, call: Piece, turn: Turn) -> None:
+    call.results = (result,)
+    turn.results.append(result)
+
+
+def _result_for(call: Piece, message: Message, text: str, *, is_error: bool = False) -> Piece:
+    """A result in place of a missing one."""
+    part = {"type": "tool_result"}
+    return Piece(RESULT, part, message, call.position, call_id=call.call_id, name=call.name,
+                 value=text, is_error=is_error)  # fmt: skip
+
+
+# --- late results -------------------------------------------------------------------------------
+
+
+class Arrivals:
+    """Announces the late results of a window that a model has not answered yet.
+
+    A late result stands with its call, earlier than it came. If the model has answered since,
+    nothing at the end of the window asks it to read the result, and many providers refuse a window
+    that ends with an answer.
+
+    Invariant: an announcement stays as it is when the answer to it is appended.
+    """
+
+    def __init__(self, messages: Sequence[Message], seam: Seam, omitted: Omissions) -> None:
+        self._omitted = omitted
+        self._moved: set[int] = set()
+        """The seqs of the messages behind which older ones stand."""
+        self.pending: list[Piece] = []
+        """Late results, until the next message decides about their announcement."""
+        lowest: int | None = None
+        newest = seam.newest_seq
+        for message in reversed(messages):
+            seq = message["seq"]
+            if seq is None:
+                continue
+            if lowest is not None and seq > lowest:
+                self._moved.add(seq)
+            else:
+                lowest = seq
+            if seq > newest:
+                newest = seq
+        if seam.has_begun and lowest is not None and lowest <= seam.newest_seq:
+            raise CrossesSeam
+        seam.newest_seq = newest
+
+    def note(self, result: Piece, last: Turn) -> None:
+        """Note a result that has found its call. `last` is the newest turn."""
+        is_late = result.message["seq"] in self._moved
+        if is_late:
+            self.pending.append(result)
+        if is_late or not (last.results and last.results[-1] is result):
+            self._omitted.add_message(result.message, "result moved to its call", result.position)
+
+    def announce(
+        self, turns: list[Turn], following: Message | None = None, speaker: str = ASSISTANT
+    ) -> None:
+        """Add a user's turn for the results that came before the message `following`, or for all.
+        None is needed where the user speaks next, or where the model reads results anyway."""
+        if not self.pending or speaker == SYSTEM:
+            return
+        seq = None if following is None else following["seq"]
+        if following is not None and (seq is None or seq in self._moved):
+            return
+        arrived = [each for each in self.pending if seq is None or each.message["seq"] < seq]
+        self.pending = [each for each in self.pending if each not in arrived]
+        last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
+        is_said = last is not None and last.speaker == ASSISTANT and not last.calls
+        if arrived and speaker == ASSISTANT and is_said:
+            turns.append(_announcement(arrived))
+            self._omitted.add_message(turns[-1].message, "a note on the late result added")
+
+
+def _announcement(results: Sequence[Piece]) -> Turn:
+    names = ", ".join(dict.fromkeys(each.name for each in results))
+    return _added_turn(f"[new result of {names}, see above]", seq=results[-1].message["seq"])

@@ -1,0 +1,391 @@
+"""Reads conversations as ChatGPT and Claude export them, and in the format ShareGPT.
+
+Neither app documents its export, so the shapes are those of real files, and only what is needed is
+required. Both keep edited and regenerated messages in a tree. All its branches are read, and the
+transcript ends on the one that the app shows. Each reader raises `msgspec.ValidationError`, which
+names the field that has another shape.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from heapq import heapify, heappop, heappush
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.formats.media_rules import unix_s
+from context_windows.messages.shapes import Part, compact, object_or_empty, string_or_empty
+
+
+class Position(NamedTuple):
+    """The end of a branch: its last message, counted from 1, and its calls that wait."""
+
+    seq: int = 0
+    waiting: tuple[Part, ...] = ()
+
+
+class Transcript:
+    """Builds the messages of one conversation, in the store's own shape, from a chat log in which
+    calls and results may have no ids."""
+
+    def __init__(self, **metadata: Any) -> None:
+        self.metadata = _without_blanks(metadata)
+        """Of the context."""
+        self.messages: list[dict[str, Any]] = []
+        self.left_out: Counter[str] = Counter()
+        """What the log has and the messages do not, counted by a plural noun."""
+        self._message_metadata: dict[str, Any] = {}
+        self._time = metadata.get("created_at")
+        self._is_message_open = False
+        self._calls = 0
+        self._waiting: list[Part] = []
+        self._head_seq = 0
+
+    @property
+    def position(self) -> Position:
+        """The end of the branch that the next message continues."""
+        return Position(self._head_seq, tuple(self._waiting))
+
+    def go_to(self, position: Position) -> None:
+        """Continue at an earlier `position`."""
+        self._head_seq, self._waiting = position.seq, list(position.waiting)
+
+    @property
+    def waits_for_result(self) -> bool:
+        return bool(self._waiting)
+
+    def begin(self, time: str | None = None, **metadata: Any) -> None:
+        """Begin a message of the log. It becomes several if it has results, and none if empty.
+        Without a time it has that of the message before."""
+        self._time = time or self._time
+        self._message_metadata = _without_blanks(metadata)
+        self._is_message_open = False
+
+    def add_text(self, role: str, text: str, part_type: str = "text") -> None:
+        """Add text or reasoning, unless it is blank."""
+        if text.strip():
+            self._add(role, {"type": part_type, "text": text})
+
+    def add_call(self, name: str, arguments: Any, call_id: str | None = None) -> None:
+        self._calls += 1
+        call = {
+            "type": "tool_call",
+            "tool_call_id": call_id or f"call_{self._calls}",
+            "name": name,
+            "input": arguments if isinstance(arguments, dict) else {"input": arguments},
+        }
+        self._add("assistant", call)
+        self._waiting.append(call)
+
+    def add_result(
+        self, name: str, output: str, call_id: str | None = None, *, is_error: bool = False
+    ) -> None:
+        """Add the result of the call with this id, or of the first one that waits. Apps also run
+        tools that no model called: those get a call without arguments."""
+        if not self._waiting:
+            self.add_call(name, {}, call_id)
+        ids = [call["tool_call_id"] for call in self._waiting]
+        call = self._waiting.pop(ids.index(call_id) if call_id in ids else 0)
+        result = {"type": "tool_result", "tool_call_id": call["tool_call_id"], "output": output}
+        self._add("tool", {**result, "is_error": True} if is_error else result)
+
+    def missing_file(self, name: str) -> str:
+        """The note in place of a file that the log only names."""
+        self.left_out["files (a note stands in their place)"] += 1
+        return f"[file not imported: {name}]"
+
+    def _add(self, role: str, part: Part) -> None:
+        if not self._is_message_open or self.messages[-1]["role"] != role:
+            if role != "tool":
+                self._waiting.clear()
+            facts = _without_blanks({"metadata": self._message_metadata, "inserted_at": self._time})
+            parent = {} if self._head_seq == len(self.messages) else {"parent": self._head_seq}
+            self.messages.append({"role": role, "parts": [], **facts, **parent})
+            self._head_seq = len(self.messages)
+            self._is_message_open = True
+        self.messages[-1]["parts"].append(part)
+
+
+def _without_blanks(metadata: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in metadata.items() if value}
+
+
+# ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
+
+
+class _Said(msgspec.Struct):
+    speaker: str = msgspec.field(name="from")
+    value: str
+
+
+class _Call(msgspec.Struct):
+    name: str
+    arguments: Any = {}
+
+
+_MODELS = ("gpt", "chatgpt", "assistant", "model", "bot", "bing", "bard")
+_RESULTS = ("observation", "function_response", "function", "tool")
+
+
+def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
+    """Read `[{"from", "value"}]`. An unknown speaker is a user, with `metadata.name`. Other fields
+    stay on their message."""
+    transcript = Transcript()
+    for said, given in zip(msgspec.convert(messages, list[_Said]), messages, strict=True):
+        speaker = said.speaker.lower().replace("-", "_")
+        others = {name: given[name] for name in given if name not in ("from", "value")}
+        first = len(transcript.messages)
+        transcript.begin()
+        if speaker == "function_call" and (calls := _parse_calls(said.value)):
+            for call in calls:
+                transcript.add_call(call.name, arguments_value(call.arguments))
+        elif speaker in _RESULTS and transcript.waits_for_result:
+            transcript.add_result(speaker, said.value)
+        elif speaker in (*_MODELS, "function_call"):
+            transcript.add_text("assistant", said.value)
+        elif speaker == "system":
+            transcript.add_text("system", said.value)
+        else:
+            transcript.begin(name=None if speaker in ("human", "user") else said.speaker)
+            transcript.add_text("user", said.value)
+        transcript.messages[first:] = [others | each for each in transcript.messages[first:]]
+    return transcript
+
+
+def _parse_calls(text: str) -> list[_Call]:
+    try:
+        calls: _Call | list[_Call] = msgspec.json.decode(text, type=_Call | list[_Call])
+    except (msgspec.DecodeError, RecursionError):
+        return []
+    return calls if isinstance(calls, list) else [calls]
+
+
+# ChatGPT: Settings, Data controls, Export data.
+
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e14)]
+
+
+class _Author(msgspec.Struct):
+    role: str
+    name: str | None = None
+
+
+class _GptMessage(msgspec.Struct):
+    author: _Author
+    content: dict[str, Any] | None = None
+    recipient: str | None = None
+    """`all`, or the tool that the model calls."""
+    create_time: _Seconds | None = None
+    metadata: dict[str, Any] | None = None
+
+
+class _Node(msgspec.Struct):
+    message: _GptMessage | None = None
+    parent: str | None = None
+
+
+class _GptChat(msgspec.Struct):
+    mapping: dict[str, _Node]
+    current_node: str | None = None
+    title: str | None = None
+    create_time: _Seconds | None = None
+
+
+_TEXT_FIELDS = (
+    *("user_profile", "user_instructions", "model_set_context"),
+    *("title", "url", "text", "result", "content", "summary"),
+)
+"""Where the types of content without `parts` have their text."""
+
+
+def read_chatgpt(record: dict[str, Any]) -> Transcript:
+    """Read an element of ChatGPT's conversations.json."""
+    chat = msgspec.convert(record, _GptChat)
+    transcript = Transcript(title=chat.title, created_at=timestamp(chat.create_time))
+    parents = {key: node.parent for key, node in chat.mapping.items()}
+    messages = {key: node.message for key, node in chat.mapping.items() if node.message}
+    leaf = chat.current_node
+    if leaf not in parents:
+        leaf = max(reversed(messages), key=lambda key: messages[key].create_time or 0, default=None)
+    times = {key: timestamp(message.create_time) for key, message in messages.items()}
+    for key in _walk(transcript, parents, times, leaf):
+        if key in messages:
+            _add_gpt_message(transcript, messages[key])
+    return transcript
+
+
+def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
+    content, role = message.content or {}, message.author.role
+    content_type, facts = content.get("content_type"), message.metadata or {}
+    model = string_or_empty(facts.get("model_slug")) if role == "assistant" else None
+    transcript.begin(timestamp(message.create_time), model=model)
+    text = _gpt_text(transcript, content)
+    if role != "user":
+        cited = _objects(facts.get("content_references"))
+        links = {str(each.get("matched_text")): string_or_empty(each.get("alt")) for each in cited}
+        text = _MARKUP.sub(lambda found: links.get(found[0]) or found[1] or "", text)
+    if content_type == "reasoning_recap":
+        return  # "Thought for 5 seconds"
+    if content_type in ("user_editable_context", "model_editable_context"):
+        transcript.add_text("system", text)  # custom instructions, memories
+    elif content_type == "thoughts":
+        transcript.add_text("assistant", text, "reasoning")
+    elif role == "tool":
+        if text.strip() or transcript.waits_for_result:
+            transcript.add_result(message.author.name or "tool", text)
+    elif role == "assistant" and message.recipient and message.recipient != "all":
+        transcript.add_call(message.recipient, arguments_value(text))
+    else:
+        transcript.add_text(role, text)
+        for attachment in _objects(facts.get("attachments")):
+            # Images are among the parts too.
+            if not string_or_empty(attachment.get("mime_type")).startswith("image/"):
+                name = string_or_empty(attachment.get("name"))
+                transcript.add_text(role, transcript.missing_file(name))
+
+
+_MARKUP = re.compile(
+    r'\ue200(?:entity\ue202\["[^"]*", ?"|(?:url|link_title)\ue202)([^"\ue200-\ue202]*+)'
+    r"[^\ue200\ue201]*\ue201|\ue200[^\ue200\ue201]*\ue201|\ue200\S*|[\ue201-\ue20f]"
+    r"|【[\d:]+†(?:source|L[\dL-]+)】"
+)
+"""What the app shows as a citation, a name or a link. The group has the words of the last two."""
+
+
+def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:
+    parts = content.get("parts") or content.get("thoughts")
+    if isinstance(parts, list):
+        texts = [
+            _gpt_text(transcript, part) if isinstance(part, dict) else string_or_empty(part)
+            for part in parts
+        ]
+    elif pointer := string_or_empty(content.get("asset_pointer")):
+        texts = [transcript.missing_file(pointer)]
+    else:
+        texts = [string_or_empty(content.get(name)) for name in _TEXT_FIELDS]
+    return "\n\n".join(filter(None, texts))
+
+
+def timestamp(time: float | str | None) -> str | None:
+    """RFC 3339; None if it is no time. Some exports have milliseconds among the seconds."""
+    with suppress(ValueError):
+        time = min(unix_s(time), 1e11) if isinstance(time, str) else time
+    if isinstance(time, str) or not time or not 0 < time <= 1e14:
+        return None
+    moment = datetime.fromtimestamp(time / 1000 if time > 1e11 else time, UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+# Claude: Settings, Privacy, Export data.
+
+
+class _ClaudeMessage(msgspec.Struct):
+    sender: str
+    uuid: str | None = None
+    parent_message_uuid: str | None = None
+    created_at: str | None = None
+    text: str | None = None
+    """All that older exports have. It lacks what is no text in `content`."""
+    content: list[dict[str, Any]] | None = None
+    attachments: list[dict[str, Any]] | None = None
+    files: list[dict[str, Any]] | None = None
+
+
+class _ClaudeChat(msgspec.Struct):
+    chat_messages: list[_ClaudeMessage]
+    current_leaf_message_uuid: str | None = None
+    name: str | None = None
+    created_at: str | None = None
+
+
+def read_claude(record: dict[str, Any]) -> Transcript:
+    """Read an element of Claude's conversations.json."""
+    chat = msgspec.convert(record, _ClaudeChat)
+    transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at))
+    for message in _claude_messages(transcript, chat):
+        role = "user" if message.sender == "human" else message.sender
+        transcript.begin(timestamp(message.created_at))
+        texts = {
+            string_or_empty(each.get("file_name")): string_or_empty(each.get("extracted_content"))
+            for each in (*(message.files or ()), *(message.attachments or ()))
+        }
+        for name, text in texts.items():
+            note = f"[file: {name}]\n{text}" if text else transcript.missing_file(name)
+            transcript.add_text(role, note)
+        for block in message.content or [{"text": message.text}]:
+            _add_claude_block(transcript, role, block)
+    return transcript
+
+
+def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_ClaudeMessage]:
+    """Older exports name no parents: their messages are one branch."""
+    messages = {each.uuid: each for each in chat.chat_messages if each.uuid}
+    parents = {key: each.parent_message_uuid for key, each in messages.items()}
+    if not any(parent in messages for parent in parents.values()):
+        return iter(chat.chat_messages)
+    leaf = chat.current_leaf_message_uuid
+    if leaf not in messages:
+        inner = set(parents.values())
+        leaves = [key for key in reversed(messages) if key not in inner]
+        leaf = max(leaves, key=lambda key: messages[key].created_at or "", default=None)
+    times = {key: each.created_at for key, each in messages.items()}
+    return (messages[key] for key in _walk(transcript, parents, times, leaf))
+
+
+def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) -> None:
+    name = string_or_empty(block.get("name")) or "tool"
+    match block.get("type"):
+        case "thinking":  # Its signature is for a system prompt that the export does not have.
+            transcript.add_text(role, string_or_empty(block.get("thinking")), "reasoning")
+        case "tool_use":
+            transcript.add_call(name, block.get("input") or {}, string_or_empty(block.get("id")))
+        case "tool_result":
+            output = string_or_empty(block.get("content")) or "\n\n".join(
+                _claude_output(item) for item in _objects(block.get("content"))
+            )
+            call_id = string_or_empty(block.get("tool_use_id"))
+            transcript.add_result(name, output, call_id, is_error=block.get("is_error") is True)
+        case other if "text" not in block:
+            transcript.left_out[f"blocks of the type {other}"] += 1
+        case _:
+            transcript.add_text(role, string_or_empty(block["text"]))
+
+
+def _claude_output(item: dict[str, Any]) -> str:
+    texts = [string_or_empty(item.get(name)) for name in ("title", "url", "text")]
+    return "\n".join(filter(None, texts)) or compact(item)
+
+
+def _walk(
+    transcript: Transcript,
+    parents: Mapping[str, str | None],
+    times: Mapping[str, str | None],
+    leaf: str | None,
+) -> Iterator[str]:
+    """The keys of a tree, the oldest first but each after its parent, so that a later export
+    begins alike. The transcript is at the parent of each key, and in the end at `leaf`."""
+    children: dict[str | None, list[tuple[str, int, str]]] = {}
+    for number, (key, parent) in enumerate(parents.items()):
+        entry = times.get(key) or "", number, key
+        children.setdefault(parent if parent in parents else None, []).append(entry)
+    ends: dict[str | None, Position] = {}
+    ready = children.get(None, [])
+    heapify(ready)
+    while ready:
+        *_, key = heappop(ready)
+        transcript.go_to(ends.get(parents[key], Position()))
+        yield key
+        ends[key] = transcript.position
+        for entry in children.get(key, ()):
+            heappush(ready, entry)
+    if len(ends) < len(parents):
+        transcript.left_out["messages whose parents form a cycle"] += len(parents) - len(ends)
+    transcript.go_to(ends.get(leaf, transcript.position))
+
+
+def _objects(value: Any) -> list[dict[str, Any]]:
+    return [object_or_empty(item) for item in value] if isinstance(value, list) else []

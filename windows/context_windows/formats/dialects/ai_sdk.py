@@ -1,0 +1,450 @@
+"""The AI SDK's UI messages, as `useChat` has them.
+
+Shapes: ai 7.1.5 (`ui/validate-ui-messages.ts`, `ui/convert-to-model-messages.ts`). Their parts are
+kept as they come, also in a window: the app turns them into model messages itself. A tool part is
+call and result in one, so what replaces a result changes the part: state `output-error` is the only
+one that passes a tool's `outputSchema`.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from context_windows.formats.acceptance import BETWEEN, ModelRules
+from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.turns import (
+    ASSISTANT,
+    OPENING_TEXT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Seam,
+    left_out,
+    request_members,
+    system_before_user,
+)
+from context_windows.messages import shapes
+from context_windows.messages.media import UNKNOWN_TYPE, Media, parse_media
+from context_windows.messages.outputs import split_media, text_and_media
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    MARKER_TEXT,
+    OTHER,
+    PART_TYPES,
+    REASONING,
+    TEXT,
+    UNSEEN,
+    Piece,
+    Signature,
+    is_hosted,
+    is_placeholder,
+    is_refused,
+    part_kind,
+)
+from context_windows.messages.shapes import Message, Part, compact, object_or_empty
+
+_PLAIN_PARTS = frozenset({"text", "reasoning", "custom", "steering-message"})
+
+parse_message = shapes.parse_message
+
+
+def detect_style(message: dict[str, Any]) -> None:
+    """UI messages are written in one way only."""
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The UI message that such parts usually came from."""
+    return {"role": message["role"], "parts": message["parts"]}
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"messages": […]}`, for `validateUIMessages` and `convertToModelMessages`."""
+    for turn in arranged.turns:
+        turn.pieces = turn.pieces or turn.calls
+    # A UI message holds several turns, and stands where its last one does.
+    ends = {id(piece.message): turn for turn in arranged.turns for piece in turn.pieces}
+    foreign = _foreign(arranged)
+    pieces = {
+        id(piece.part): piece
+        for turn in arranged.turns
+        for piece in turn.pieces
+        if id(piece.message) not in foreign
+    }
+    messages: list[dict[str, Any]] = []
+    origins: list[Message] = []  # for each of the messages
+    for turn in arranged.turns:
+        derived: list[Piece] = []
+        for piece in turn.pieces:
+            message = piece.message
+            if id(message) in foreign:
+                derived.append(piece)
+            elif ends.get(id(message)) is turn:
+                del ends[id(message)]
+                if derived:
+                    messages += _derived(derived, turn.speaker, omitted)
+                    derived = []
+                messages += _own(message, turn.speaker, pieces, rules, omitted)
+        if derived:
+            messages += _derived(derived, turn.speaker, omitted)
+        origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
+    seam = arranged.seam
+    _number_ids(messages, origins, seam, omitted)
+    if rules.system == BETWEEN:
+        pairs = zip(origins, messages, strict=True)
+        systems = [origin for origin, message in pairs if message["role"] == SYSTEM]
+        messages = system_before_user(messages, systems, seam, omitted)
+    if rules.calls_follow_user:
+        messages = _with_users_before_calls(messages, origins, seam, omitted)
+    if messages:
+        seam.role = messages[-1]["role"]
+    return {"messages": messages}
+
+
+def _with_users_before_calls(
+    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
+) -> list[dict[str, Any]]:
+    """A user's text between two messages of the model, where the second one begins with a call.
+    They cannot be joined: the app may go on with the last one, under its id."""
+    settled: list[dict[str, Any]] = []
+    is_behind_text = bool(seam.of_dialect)
+    for message, origin in zip(messages, origins, strict=True):
+        is_model = message["role"] == ASSISTANT
+        if is_behind_text and is_model and _has_call(message["parts"]):
+            text = {"type": "text", "text": OPENING_TEXT}
+            settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
+            omitted.add_message(origin, f"{OPENING_TEXT} added before it")
+        settled.append(message)
+        is_behind_text = is_model and not _has_call(message["parts"][-1:])
+    seam.of_dialect = is_behind_text
+    return settled
+
+
+def _has_call(parts: Iterable[Part]) -> bool:
+    return any(part_kind(part) == CALL_AND_RESULT for part in parts)
+
+
+def _foreign(arranged: Arrangement) -> set[int]:
+    """The ids of the messages that need a new form: those that are no UI messages, and texts and
+    reasoning that share a turn with one."""
+    foreign: set[int] = set()
+    for turn in arranged.turns:
+        said = []
+        for piece in turn.pieces:
+            if _is_ui_message(piece.message):
+                said.append(piece.message)
+            else:
+                foreign.add(id(piece.message))
+        if said and len(said) < len(turn.pieces):
+            foreign.update(id(message) for message in said if _is_said(message))
+    return foreign
+
+
+def _is_said(message: Message) -> bool:
+    return all(part["type"] in ("text", "reasoning") for part in message["parts"])
+
+
+def _is_ui_message(message: Message) -> bool:
+    """Whether the message is a UI message already."""
+    source = message.get("source")
+    if source is not None and source["format"] != "ai-sdk":
+        return False
+    came_as_one = source is not None or message["parts"][0]["type"] == "step-start"
+    return message["role"] in (SYSTEM, USER, ASSISTANT) and all(
+        _is_ui_part(part, came_as_one) for part in message["parts"]
+    )
+
+
+def _is_ui_part(part: Part, came_as_one: bool) -> bool:
+    kind = part["type"]
+    if "providerOptions" in part:  # of a model message; in a UI message, nothing reads it
+        return False
+    if kind == "reasoning":
+        return isinstance(part.get("text"), str)
+    if kind in ("file", "reasoning-file"):
+        return isinstance(part.get("url"), str) and isinstance(part.get("mediaType"), str)
+    if kind == "dynamic-tool" or kind.startswith("tool-"):
+        return "state" in part
+    is_newer = came_as_one and kind not in PART_TYPES
+    return kind in _PLAIN_PARTS or part_kind(part) == UNSEEN or is_newer
+
+
+def shown_message(message: Message) -> dict[str, Any] | None:
+    """A UI message with files, data or sources as a screen has it: no model gets all of them. None
+    for others, whose calls may have their results in other messages."""
+    is_whole = _is_ui_message(message) and not _is_said(message)
+    if not is_whole or _has_call(message["parts"]):
+        return None
+    return _own_message(message, message["role"], message["parts"])
+
+
+# A message that came as a UI message.
+
+
+def _own(
+    message: Message,
+    speaker: str,
+    pieces: dict[int, Piece],
+    rules: ModelRules,
+    omitted: Omissions,
+) -> list[dict[str, Any]]:
+    """The message with the parts that the model can take. Files in the outputs of a step follow it
+    in a user's message, which divides the message."""
+    parts: list[Part] = []
+    files: dict[int, list[Part]] = {}  # by the id of the part that had them
+    lost: list[Piece] = []
+    for part in message["parts"]:
+        piece = pieces.get(id(part))
+        if piece is None:
+            if part_kind(part) == UNSEEN:
+                parts.append(part)
+            continue  # blank text
+        made = _own_part(piece, rules)
+        if isinstance(made, str):
+            omitted.add(piece, made)
+            lost.append(piece)
+        else:
+            if found := _files_to_move(made, piece, omitted):
+                made = {**made, "output": split_media(made["output"]).rest}
+                files[id(made)] = found
+                omitted.add(piece, "media of a result sent in a user's message")
+            parts.append(made)
+            if not found and made is not part and made != part:
+                omitted.add_message(
+                    message, "a part changed so that the model takes it", piece.position
+                )
+    if rules.calls_follow_user and len(joined := _with_calls_in_steps(parts)) < len(parts):
+        parts = joined
+        omitted.add_message(message, "steps joined")
+    if all(part_kind(part) == UNSEEN for part in parts):
+        if speaker != USER:
+            return []
+        parts.append({"type": "text", "text": left_out(lost)})
+    members = object_or_empty(object_or_empty(message.get("source")).get("members"))
+    whole = request_members(members) | _own_message(message, speaker, parts)
+    return _with_files_behind_steps(whole, files) if files else [whole]
+
+
+def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
+    """The files in a tool part's output, which the SDK would send as text. Plain base64 stays,
+    except in MCP's shape: the SDK's documentation has it for a tool's `toModelOutput`, which would
+    take a label for the file."""
+    if call.kind != CALL or "output" not in part or is_hosted(call):
+        return []
+    media = [parse_media(each) for each in split_media(part["output"]).media]
+    text = compact(part["output"]) if media else ""
+    if ";base64," not in text and "mimeType" not in text and not omitted.has(call):
+        return []
+    return [file for each in media if each and (file := _file(each))]
+
+
+def _with_files_behind_steps(
+    whole: dict[str, Any], files: dict[int, list[Part]]
+) -> list[dict[str, Any]]:
+    """A message in several, with the files of a step behind it once its calls have ended. The last
+    one keeps the id: the app may go on with it."""
+    steps: list[list[Part]] = [[]]
+    for part in whole["parts"]:
+        if part["type"] == "step-start" and any(id(each) in files for each in steps[-1]):
+            steps.append([])
+        steps[-1].append(part)
+    messages = []
+    for number, parts in enumerate(steps, 1):
+        name = f"{whole['id']}-step-{number}"
+        messages.append(
+            {**whole, "id": whole["id"] if parts is steps[-1] else name, "parts": parts}
+        )
+        behind = [file for part in parts for file in files.get(id(part), ())]
+        calls = [part for part in parts if part_kind(part) == CALL_AND_RESULT]
+        if behind and all(call["state"].startswith("output-") for call in calls):
+            messages.append({"id": f"{name}-files", "role": USER, "parts": behind})
+    return messages
+
+
+def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
+    """The parts with each step that has no call any more in one with the next. Each step becomes a
+    message of the model, and a call in the second of two would not follow a user's."""
+    joined: list[Part] = []
+    has_call = False
+    for part in parts:
+        if part["type"] == "step-start":
+            if joined and not has_call:
+                continue
+            has_call = False
+        has_call = has_call or part_kind(part) == CALL_AND_RESULT
+        joined.append(part)
+    return joined
+
+
+def _own_message(message: Message, role: str, parts: list[Part]) -> dict[str, Any]:
+    """A UI message from the store's fields."""
+    made = {"id": message.get("id") or _id_by_position(message), "role": role, "parts": parts}
+    return {**made, "metadata": message["metadata"]} if message["metadata"] else made
+
+
+def _own_part(piece: Piece, rules: ModelRules) -> Part | str:
+    """A part as the model can take it, or why it cannot."""
+    part = piece.part
+    if piece.kind == CALL:
+        made = _tool_part(piece)
+        if isinstance(made, str):
+            return made
+        if not rules.free_tool_names:
+            made = _with_name(made, piece.name)
+        if rules.is_openai or "input" not in made:
+            return made
+        return {**made, "input": input_object(made["input"])}
+    if piece.kind == TEXT and part["type"] != "text":
+        return {"type": "text", "text": piece.text}
+    if piece.kind == REASONING and piece.is_refused:
+        return "reasoning that the model would refuse"
+    if piece.kind == OTHER and piece.is_refused:
+        return "a part for another provider"
+    return part
+
+
+def _with_name(part: Part, name: str) -> Part:
+    if part["type"] == "dynamic-tool":
+        return part if part["toolName"] == name else {**part, "toolName": name}
+    return part if part["type"] == f"tool-{name}" else {**part, "type": f"tool-{name}"}
+
+
+def _tool_part(call: Piece) -> Part | str:
+    """A tool part with the result that the call has by now."""
+    part = call.part
+    if call.call_id != part["toolCallId"]:
+        part = {**part, "toolCallId": call.call_id}
+    if is_refused(part):
+        part = {**part, "state": "output-denied"}  # ai 6 gives the other one no result
+    if call.is_refused or object_or_empty(part.get("approval")).get("approved") is False:
+        part = {name: value for name, value in part.items() if name not in _PROVIDERS_OWN}
+    result = call.results[0] if call.results else None
+    is_ours = result is not None and _is_own_text(result.value)
+    if result is None:
+        return {"input": {}, **part}  # The model may have been cut off before it.
+    if result.part is call.part and not is_ours:
+        return part
+    if part.get("providerExecuted") is True:
+        return "a call that the provider made itself, without its result"
+    return _ended(part, result)
+
+
+_PROVIDERS_OWN = ("providerExecuted", "callProviderMetadata", "resultProviderMetadata")
+
+
+def _is_own_text(output: Any) -> bool:
+    return output == MARKER_TEXT or is_placeholder(output)
+
+
+def _ended(part: Part, result: Piece) -> Part:
+    ended = {name: value for name, value in part.items() if name not in _ENDINGS}
+    if ended.get("input") is None:
+        ended["input"] = {}
+    if result.is_error or _is_own_text(result.value):
+        return {**ended, "state": "output-error", "errorText": text_and_media(result)[0]}
+    return {**ended, "state": "output-available", "output": result.value}
+
+
+_ENDINGS = frozenset({"state", "output", "errorText", "approval", "preliminary"})
+
+
+# A message that came in another format.
+
+
+def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict[str, Any]]:
+    omitted.add_joined(pieces)
+    message = pieces[0].message
+    parts: list[Part] = []
+    behind: list[Part] = []
+    for piece in pieces:
+        made = _part(piece, speaker)
+        if made is None:
+            omitted.add(piece, f"UI messages cannot hold {piece.part['type']}")
+        else:
+            parts.append(made)
+        for result in piece.results:
+            media = text_and_media(result)[1]
+            if media:
+                omitted.add(result, "media of a result sent in a user's message")
+                sent = (each.media for each in media if each.media)
+                behind += [made for each in sent if (made := _file(each))]
+    while parts and parts[-1]["type"] == "reasoning":
+        omitted.add(pieces[-1], "reasoning whose answer is left out")
+        parts.pop()
+    if not parts and speaker == USER:
+        parts = [{"type": "text", "text": left_out(pieces)}]
+    made = {"id": message.get("id") or _id_by_position(message), "role": speaker, "parts": parts}
+    messages = [made] if parts else []
+    if behind and all(piece.results for piece in pieces if piece.kind == CALL):
+        messages.append({"id": f"{made['id']}-files", "role": USER, "parts": behind})
+    return messages
+
+
+def _id_by_position(message: Message) -> str:
+    if message["seq"] is not None:
+        return f"seq-{message['seq']}"
+    if "covers" not in message and (recalled := message["metadata"].get("recalled")):
+        return f"recalled-{recalled['question_seq']}"
+    return "-".join(["summary", *(str(seq) for seq in message.get("covers") or ())])
+
+
+def _number_ids(
+    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
+) -> None:
+    """Ids are the keys of a screen's list, so each is there once."""
+    earlier, counts = seam.names, dict[str, int]()
+    seam.names = earlier.plus(message["id"] for message in messages)
+    for message, origin in zip(messages, origins, strict=True):
+        given = message["id"]
+        counts[given] = count = (counts.get(given) or earlier.count(given)) + 1
+        if count > 1 and given:
+            message["id"] = f"{given}-{count}"
+            if origin.get("id") == given:
+                omitted.add_message(origin, "sent as several messages")
+
+
+def _part(piece: Piece, speaker: str) -> Part | None:
+    if piece.kind == TEXT:
+        return {"type": "text", "text": piece.text}
+    if speaker == SYSTEM:
+        return None
+    if piece.kind == CALL:
+        # Not `tool-NAME`: this output was never in the shape of the tool's schema.
+        call = {"type": "dynamic-tool", "toolName": piece.name, "toolCallId": piece.call_id,
+                "input": input_object(piece.value)}  # fmt: skip
+        if piece.signature:
+            call["callProviderMetadata"] = provider_metadata(piece.signature)
+        if not piece.results:
+            return {**call, "state": "input-available"}
+        result = piece.results[0]
+        text, media = text_and_media(result)
+        if result.is_error or _is_own_text(text):
+            return {**call, "state": "output-error", "errorText": text}
+        is_object = isinstance(result.value, dict) and result.value and not media
+        return {**call, "state": "output-available", "output": result.value if is_object else text}
+    if piece.kind == REASONING:
+        reasoning: Part = {"type": "reasoning", "text": piece.text}
+        if piece.signature:
+            reasoning["providerMetadata"] = provider_metadata(piece.signature)
+        is_empty = piece.signature is None and not piece.text.strip()
+        return None if piece.is_refused or is_empty else reasoning
+    return _file(piece.media) if piece.media else None
+
+
+def provider_metadata(signature: Signature) -> dict[str, Any]:
+    """A signature where the AI SDK's provider packages look for it."""
+    if signature.provider == "openai":
+        found = {"itemId": signature.id, "reasoningEncryptedContent": signature.value or None}
+        return {"openai": found}
+    if signature.provider == "google":
+        return {"google": {"thoughtSignature": signature.value}}
+    name = "redactedData" if signature.is_redacted else "signature"
+    return {"anthropic": {name: signature.value}}
+
+
+def _file(media: Media) -> Part | None:
+    if not media.data_url:
+        return None
+    part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
+    part["url"] = media.data_url
+    return {**part, "filename": media.name} if media.name else part

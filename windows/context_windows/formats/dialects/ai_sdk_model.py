@@ -1,0 +1,260 @@
+"""The AI SDK's model messages, as `generateText` takes and gives them.
+
+Shapes: ai 7.1.5 (`prompt/content-part.ts`, `messages/validate-model-messages.ts`).
+"""
+
+from itertools import groupby
+from typing import Any
+
+from context_windows.formats.acceptance import BETWEEN, ModelRules
+from context_windows.formats.dialects import anthropic
+from context_windows.formats.dialects.ai_sdk import provider_metadata
+from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    CrossesSeam,
+    Omissions,
+    Turn,
+    has_foreign_media,
+    left_out,
+    request_members,
+    sole_original,
+    system_before_user,
+)
+from context_windows.messages.media import UNKNOWN_TYPE, Media
+from context_windows.messages.outputs import contents, text_and_media
+from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, is_placeholder
+from context_windows.messages.shapes import Part, object_or_empty, string_or_empty
+
+_PLAIN_OUTPUTS = frozenset({"text", "json", "error-text", "error-json", "execution-denied"})
+_CALL_MEMBERS = ("providerExecuted", "providerOptions", "providerMetadata")
+_OWN_PARTS = frozenset({"custom", "reasoning-file"})
+
+
+# A model message has a role and a content in the same way as a message of Anthropic.
+parse_message = anthropic.parse_message
+detect_style = anthropic.detect_style
+build_message = anthropic.build_message
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
+    seam = arranged.seam
+    written: list[tuple[str, list[Piece], list[Part]]] = []
+    for turn in arranged.turns:
+        content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
+        while content and content[-1]["type"] == "reasoning":
+            omitted.add(turn.pieces[-1], "reasoning whose answer is left out")
+            content.pop()
+        if not content and turn.speaker == USER:
+            content = [{"type": "text", "text": left_out(turn.pieces)}]
+        if content:
+            written.append((turn.speaker, list(turn.pieces), content))
+        joins = bool(content) and turn.speaker == ASSISTANT and _joins(turn, rules)
+        while joins and (written[-2][0] if len(written) > 1 else seam.role) == ASSISTANT:
+            if len(written) == 1:
+                raise CrossesSeam
+            _, pieces, content = written.pop()
+            written[-1][1].extend(pieces)
+            written[-1][2].extend(content)
+            joins = bool(turn.calls)
+        if turn.speaker == ASSISTANT:
+            written += _answers(turn, rules, omitted)
+    messages = [_message(*each, omitted) for each in written]
+    if rules.system == BETWEEN:
+        systems = [pieces[0].message for role, pieces, _ in written if role == SYSTEM]
+        messages = system_before_user(messages, systems, seam, omitted)
+    if messages:
+        seam.role = messages[-1]["role"]
+    return {"messages": messages}
+
+
+def _joins(turn: Turn, rules: ModelRules) -> bool:
+    """Whether a model's turn joins its last message: Gemini refuses a call behind one."""
+    return not rules.is_history and (bool(turn.calls) or turn.pieces[0].original is None)
+
+
+def _message(
+    role: str, pieces: list[Piece], content: list[Part], omitted: Omissions
+) -> dict[str, Any]:
+    omitted.add_joined(pieces)
+    original = sole_original(pieces) or {}
+    members = request_members(original, "role", "content")
+    if role != SYSTEM and not isinstance(original.get("content"), str):
+        return {"role": role, "content": content, **members}
+    for piece in pieces:
+        if piece.kind != TEXT:
+            omitted.add(piece, "a system message holds text only")
+    text = "\n\n".join(piece.text for piece in pieces if piece.kind == TEXT)
+    return {"role": role, "content": text, **members}
+
+
+def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
+    part = piece.part
+    if not piece.is_refused and piece.kind != CALL and omitted.is_as_it_came(piece):
+        return [part]
+    if piece.kind == TEXT:
+        return [_with_options({"type": "text", "text": piece.text}, piece)]
+    if piece.kind == CALL:
+        return _call(piece, omitted)
+    is_empty = piece.signature is None and not piece.text.strip()
+    if piece.kind == REASONING and not piece.is_refused and not is_empty:
+        return [_with_options({"type": "reasoning", "text": piece.text}, piece)]
+    media = piece.media
+    if media and media.data_url:
+        return [part if _is_own_media(part, media) else _with_options(_file(media), piece)]
+    if part["type"] in _OWN_PARTS and not piece.is_refused:
+        return [part]
+    omitted.add(piece, f"model messages cannot hold {part['type']} of this kind")
+    return []
+
+
+def _with_options(made: Part, piece: Piece) -> Part:
+    """The part with what its provider package wants to have back."""
+    options = piece.part.get("providerOptions") or piece.part.get("providerMetadata")
+    if piece.is_refused:
+        return made
+    if isinstance(options, dict):
+        return {**made, "providerOptions": options}
+    if piece.signature:
+        return {**made, "providerOptions": provider_metadata(piece.signature)}
+    return made
+
+
+def _call(call: Piece, omitted: Omissions) -> list[Part]:
+    made: Part = {
+        "type": "tool-call",
+        "toolCallId": call.call_id,
+        "toolName": call.name,
+        "input": input_object(call.value),
+    }
+    if call.part.get("providerExecuted") is True and _is_whole(call):
+        made["providerExecuted"] = True
+    elif call.part.get("providerExecuted") is False and call.original is not None:
+        made["providerExecuted"] = False
+    made = _with_options(made, call)
+    if call.original is not None:
+        made = {name: call.part[name] for name in call.part if name not in _CALL_MEMBERS} | made
+        if made != call.part | {"toolCallId": call.call_id, "toolName": call.name}:
+            omitted.add(call, "a call changed so that the model takes it")
+    if call.results and call.approvals:
+        omitted.add_message(call.message, "an approval left out: its call has ended", call.position)
+    if not call.results:
+        return [made, *(part for part in call.approvals if "toolCallId" in part)]
+    return (
+        [made, _hosted_result(call.results[0], omitted)] if made.get("providerExecuted") else [made]
+    )
+
+
+def _is_whole(call: Piece) -> bool:
+    """Whether the provider's own result is still there; else the call is like any other."""
+    return bool(call.results) and not is_placeholder(call.results[0].value) and not call.is_refused
+
+
+def _answers(
+    turn: Turn, rules: ModelRules, omitted: Omissions
+) -> list[tuple[str, list[Piece], list[Part]]]:
+    """The tool messages behind a model's turn, and the media that they cannot hold."""
+    hosted = {
+        id(call.results[0])
+        for call in turn.calls
+        if call.part.get("providerExecuted") is True and _is_whole(call)
+    }
+    results = [result for call in turn.calls for result in call.results]
+    if results and all(result.original is not None for result in results) and rules.named_calls:
+        results = turn.results
+    results = [result for result in results if id(result) not in hosted]
+    messages: list[tuple[str, list[Piece], list[Part]]] = []
+    behind: list[Part] = []
+    # Results that came in messages of their own stay there.
+    for _, run in groupby(results, lambda each: each.original is not None and id(each.message)):
+        messages.append(("tool", list(run), []))
+        for result in messages[-1][1]:
+            made = _result(result, omitted)
+            if not rules.media_in_results and made["output"]["type"] == "content":
+                text, media = text_and_media(result)
+                made["output"] = {"type": "text", "value": text}
+                behind += [
+                    _file(each.media) for each in media if each.media and each.media.data_url
+                ]
+                omitted.add(result, "media of a result sent in a user's message")
+            messages[-1][2].append(made)
+    waiting = (call for call in turn.calls if not call.results)
+    if approvals := [
+        part for call in waiting for part in call.approvals if "toolCallId" not in part
+    ]:
+        messages = messages or [("tool", [], [])]
+        messages[-1][2].extend(approvals)
+    if behind and all(call.results for call in turn.calls):
+        messages.append((USER, [], behind))
+    return messages
+
+
+def _hosted_result(result: Piece, omitted: Omissions) -> Part:
+    """The result of a tool that the provider ran, in the provider's own shape."""
+    made = _result(result, omitted)
+    if result.part["type"] == "tool-result" or isinstance(result.value, str) or result.is_error:
+        return made
+    return {**made, "output": {"type": "json", "value": result.value}}
+
+
+def _result(result: Piece, omitted: Omissions) -> Part:
+    made = _derived_result(result)
+    if result.original is None:
+        return made
+    own = {**result.part, "toolCallId": result.call_id, "toolName": result.name}
+    is_typed = "type" in object_or_empty(own.get("output"))
+    if is_typed and omitted.is_as_it_came(result) and not has_foreign_media(result, _is_output):
+        return own
+    if own | made != own:
+        omitted.add(result, "an output rewritten so that the model takes it")
+    return own | made
+
+
+def _is_output(item: Part) -> bool:
+    """Whether an item of an output is media as ai 6 and 7 take it: `image-data`, `file-url` …"""
+    return string_or_empty(item.get("type")).startswith(("image-", "file-"))
+
+
+def _derived_result(result: Piece) -> Part:
+    made = {"type": "tool-result", "toolCallId": result.call_id, "toolName": result.name}
+    given: Any = result.part.get("output")
+    is_typed = result.part["type"] == "tool-result" and isinstance(given, dict)
+    value = contents(result)
+    if not isinstance(value, str):
+        return {**made, "output": {"type": "content", "value": [_output(each) for each in value]}}
+    if (
+        is_typed
+        and string_or_empty(given.get("type")) in _PLAIN_OUTPUTS
+        and given.get("value") != ""
+    ):
+        return {**made, "output": given}
+    kind = "error-text" if result.is_error else "text"
+    if not isinstance(result.value, (str, list)) and result.value:
+        return {**made, "output": {"type": "json", "value": result.value}}
+    return {**made, "output": {"type": kind, "value": value}}
+
+
+def _output(piece: Piece) -> Part:
+    media = piece.media
+    if media is None or not media.data_url:
+        return {"type": "text", "text": piece.text or left_out([piece])}
+    mime = media.mime or UNKNOWN_TYPE
+    if media.data:
+        return {"type": "file-data", "data": media.data, "mediaType": mime}
+    return {"type": "file-url", "url": media.url}
+
+
+def _is_own_media(part: Part, media: Media) -> bool:
+    """Whether a file is as model messages have it. ai 6 takes no object as its data."""
+    data = part.get("data", part.get("image"))
+    return isinstance(data, str) and data.endswith(media.data or media.url) and "mediaType" in part
+
+
+def _file(media: Media) -> Part:
+    made: Part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
+    made["data"] = media.data or media.url
+    return {**made, "filename": media.name} if media.name else made

@@ -1,0 +1,395 @@
+"""Anthropic's Messages API.
+
+Shapes: types of anthropic 2.23.0 (`types/*_block_param.py`). Its blocks are parts already, so they
+are kept as they come.
+"""
+
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_windows.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
+from context_windows.formats.turns import (
+    SYSTEM,
+    USER,
+    Arrangement,
+    CrossesSeam,
+    Marked,
+    Omissions,
+    Seam,
+    Turn,
+    count_controls,
+    has_foreign_media,
+    left_out,
+    request_members,
+    sole_original,
+    system_before_user,
+)
+from context_windows.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
+from context_windows.messages.outputs import contents
+from context_windows.messages.parts import CALL, MEDIA, OTHER, REASONING, RESULT, TEXT, Piece
+from context_windows.messages.shapes import (
+    Message,
+    ParsedMessage,
+    Part,
+    decoded_object,
+    require_text,
+    string_or_empty,
+    typed_objects,
+)
+
+_MEMBERS = {
+    "text": {"type", "text", "citations"},
+    "image": {"type", "source", "transformations"},
+    "document": {"type", "source", "citations", "context", "title"},
+    "search_result": {"type", "content", "source", "title", "citations"},
+    "thinking": {"type", "thinking", "signature"},
+    "redacted_thinking": {"type", "data"},
+    "tool_use": {"type", "id", "name", "input", "caller", "toolset_name"},
+    "tool_result": {"type", "tool_use_id", "content", "is_error", "status", "toolset_name"},
+    "container_upload": {"type", "file_id"},
+}
+"""The members that the API knows, by block. It refuses any other, so blocks from other formats
+keep only these."""
+
+_TEXT_MEMBERS = {"type", "text"}
+
+_OWN_TOOLS = ("server_tool_use", "mcp_tool_use", "_tool_result")
+"""Ends of the types of blocks in which Anthropic's own tools stand."""
+
+
+def parse_message(message: dict[str, Any]) -> ParsedMessage:
+    """The role and the parts of a message; an answer's other members are kept apart."""
+    role = require_text(message.get("role"), "role")
+    content = message.get("content")
+    if isinstance(content, str):
+        return role, [{"type": "text", "text": content}]
+    return role, typed_objects(content, "content")
+
+
+def detect_style(message: dict[str, Any]) -> str | None:
+    """Whether text is written as a string or in a list."""
+    return "list" if isinstance(message.get("content"), list) else None
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The message that such parts usually came from."""
+    parts = message["parts"]
+    if style is None and len(parts) == 1 and parts[0].keys() == {"type", "text"}:
+        return {"role": message["role"], "content": parts[0]["text"]}
+    return {"role": message["role"], "content": parts}
+
+
+class _Before(NamedTuple):
+    """What stands before a seam."""
+
+    is_apart: bool = False
+    """Whether the last message stays apart from one of the same role."""
+    waiting_runs: frozenset[str] = frozenset()
+    half_runs: frozenset[str] = frozenset()
+    """See `_half_runs`. `Seam.names` has the ids of all runs."""
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
+    none."""
+    seam = arranged.seam
+    before = msgspec.convert(seam.of_dialect or (), _Before)
+    system: list[Part] = []
+    systems: list[Message] = []
+    written: list[tuple[str, list[Piece], list[Part]]] = []
+    halves, waiting = _half_runs(arranged.turns, before, seam)
+    for turn in arranged.turns:
+        speaker = turn.speaker
+        blocks = _blocks(turn.pieces, speaker, omitted, halves)
+        if speaker == SYSTEM and not (written or seam.role) and rules.system != ANYWHERE:
+            system += blocks
+            continue
+        if not blocks and speaker == USER:
+            blocks = [{"type": "text", "text": left_out(turn.pieces)}]
+        may_join = blocks and not written and seam.role == speaker
+        if may_join and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
+            raise CrossesSeam
+        if blocks and written and written[-1][0] == speaker and _joins(written[-1][1], turn, rules):
+            written[-1][1].extend(turn.pieces)
+            written[-1][2].extend(blocks)
+        elif blocks:
+            written.append((speaker, list(turn.pieces), blocks))
+            systems += [turn.message] if speaker == SYSTEM else []
+        if turn.results:
+            results = [_result(result, omitted) for result in turn.results]
+            written.append((USER, list(turn.results), results))
+    messages = [_message(*each, omitted) for each in written]
+    if (systems or seam.role == SYSTEM) and not rules.is_history:
+        messages = system_before_user(messages, systems, seam, omitted)
+    arranged.marked += _marked(system, written, omitted)
+    is_apart = before.is_apart
+    if written:
+        seam.role, pieces, _ = written[-1]
+        is_apart = _is_apart(pieces[-1], seam.role)
+    seam.of_dialect = _Before(is_apart, waiting, halves)
+    return {"system": system or "", "messages": messages}
+
+
+def _joins(last: list[Piece], turn: Turn, rules: ModelRules) -> bool:
+    """Whether a turn belongs to the last message, which has the same role."""
+    before, first = last[-1], turn.pieces[0]
+    is_apart = _is_apart(before, turn.speaker) or _is_apart(first, turn.speaker)
+    return not rules.is_history and (before.message is first.message or not is_apart)
+
+
+def _is_apart(piece: Piece, role: str) -> bool:
+    """A message that came in this format stays apart: the API joins messages itself."""
+    return piece.original is not None and piece.original["role"] == role
+
+
+def _message(
+    role: str, pieces: list[Piece], blocks: list[Part], omitted: Omissions
+) -> dict[str, Any]:
+    omitted.add_joined(pieces)
+    original = sole_original(pieces)
+    if original is None:
+        return {"role": role, "content": blocks}
+    is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_MEMBERS
+    is_string = is_text and isinstance(original["content"], str) and original["role"] == role
+    message = {"role": role, "content": blocks[0]["text"] if is_string else blocks}
+    is_answer = original.get("type") == "message"  # All its other members are facts about it.
+    if is_answer or len(original) == 2:
+        return message
+    return message | request_members(original, "role", "content")
+
+
+def _marked(
+    system: list[Part], written: Sequence[tuple[str, list[Piece], list[Part]]], omitted: Omissions
+) -> list[Marked]:
+    """The blocks that have `cache_control`."""
+    return [
+        Marked(marks, blocks is system, partial(_unmark, blocks, position, pieces, omitted))
+        for _, pieces, blocks in ((SYSTEM, [], system), *written)
+        for position, block in enumerate(blocks)
+        if len(block) > 2 and (marks := count_controls(block))
+    ]
+
+
+def _unmark(blocks: list[Part], position: int, pieces: list[Piece], omitted: Omissions) -> None:
+    blocks[position] = _unmarked(blocks[position])
+    marked = [each.message for each in pieces if count_controls(each.part)]
+    for message in marked or [{"seq": None}]:
+        omitted.add_message(message, f"cache_control beyond {CACHE_MARKS_MAX}")
+
+
+def _unmarked(block: Any) -> Any:
+    if not count_controls(block):
+        return block
+    rest = {name: value for name, value in block.items() if name != "cache_control"}
+    inner = block.get("content")
+    return {**rest, "content": [*map(_unmarked, inner)]} if isinstance(inner, list) else rest
+
+
+def _blocks(
+    pieces: list[Piece], speaker: str, omitted: Omissions, halves: Collection[str] = ()
+) -> list[Part]:
+    while pieces and pieces[-1].kind == REASONING:
+        omitted.add(pieces[-1], "thinking that led to nothing")
+        pieces = pieces[:-1]
+    blocks: list[Part] = []
+    calls: list[Piece] = []  # calls come last, or after what follows them the results seem missing
+    for piece in pieces:
+        block = _block(piece, speaker, omitted)
+        if not isinstance(block, str) and halves and _run_id(piece) in halves:
+            block = "half of a call that Anthropic made itself"
+        if isinstance(block, str):
+            omitted.add(piece, block)
+        elif piece.kind == CALL and piece.original is None:
+            calls.append(piece)
+        else:
+            if piece.kind in (REASONING, CALL):  # it is bound to what stands before it
+                blocks += map(_tool_use, calls)
+                calls = []
+            elif calls:
+                omitted.add_message(piece.message, "moved before the calls", piece.position)
+            blocks.append(block)
+    return [*blocks, *map(_tool_use, calls)] if calls else blocks
+
+
+def _run_id(piece: Piece) -> str:
+    """The id of a call that Anthropic made itself, "" for all else."""
+    if piece.kind != OTHER or not piece.part["type"].endswith(_OWN_TOOLS):
+        return ""
+    return str(piece.part.get("id") or piece.part.get("tool_use_id"))
+
+
+def _half_runs(
+    turns: list[Turn], before: _Before, seam: Seam
+) -> tuple[frozenset[str], frozenset[str]]:
+    """The ids of Anthropic's own calls of which one half is missing for good, and of those that
+    still wait (`pause_turn`). A call waits until a user speaks, or an answer brings its result."""
+    waiting = set(before.waiting_runs)
+    given_up: set[str] = set()
+    orphans: set[str] = set()
+    seen: set[str] = set()
+    for turn in turns:
+        if turn.speaker == USER and waiting:
+            given_up |= waiting
+            waiting = set()
+        for piece in turn.pieces:
+            if piece.kind != OTHER or not (run_id := _run_id(piece)):
+                continue
+            seen.add(run_id)
+            if "tool_use_id" not in piece.part:
+                waiting.add(run_id)
+            elif run_id not in waiting and run_id not in given_up:
+                orphans.add(run_id)
+            else:
+                waiting.discard(run_id)
+                given_up.discard(run_id)
+    if not (seen or given_up):
+        return before.half_runs, before.waiting_runs
+    halves = given_up | orphans
+    if not seen.isdisjoint(before.half_runs) or any(map(seam.names.count, halves)):
+        raise CrossesSeam
+    seam.names = seam.names.plus(seen)
+    return before.half_runs | halves, frozenset(waiting)
+
+
+def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
+    """The block of a piece, or why there is none."""
+    part = piece.part
+    if piece.kind == RESULT:
+        return _result(piece, omitted)
+    if piece.kind == REASONING:
+        if (made := thinking_block(piece)) is None:
+            return "reasoning without Anthropic's signature"
+        return (
+            _own_block(part)
+            if part["type"] == made["type"] and omitted.is_as_it_came(piece)
+            else made
+        )
+    if speaker != USER and piece.kind == MEDIA:
+        return "Claude takes media in a user's message only"
+    if omitted.is_as_it_came(piece):
+        if piece.kind != CALL:
+            return _own_block(part)
+        if part["type"] == "tool_use":
+            return {**_own_block(part), "id": piece.call_id, "name": piece.name}
+    if piece.kind == TEXT:
+        is_text = part["type"] == "text" and part["text"] == piece.text
+        return (is_text and _known(part)) or {"type": "text", "text": piece.text}
+    if piece.kind == CALL:
+        return _tool_use(piece)
+    if piece.kind == MEDIA:
+        return media_block(part, piece.media) or f"Claude takes no {part['type']} of this kind"
+    if part["type"].endswith(_OWN_TOOLS):
+        return part
+    return _known(part) or f"Anthropic's messages cannot hold {part['type']}"
+
+
+def _own_block(part: Part) -> Part:
+    """A block as it came, without what only an answer has."""
+    if None not in part.values() and "parsed_output" not in part:
+        return part
+    return {
+        name: value for name, value in part.items() if value is not None and name != "parsed_output"
+    }
+
+
+def _known(part: Part) -> Part | None:
+    """A block without what the API does not know, and without the nulls of an answer. None if the
+    block itself is unknown."""
+    known = _MEMBERS.get(part.get("type", ""))
+    if known is None:
+        return None
+    if part.keys() <= known and None not in part.values():
+        return part
+    return {name: value for name, value in part.items() if name in known and value is not None}
+
+
+def _tool_use(call: Piece) -> Part:
+    part = call.part
+    if part["type"] == "tool_use" and part["id"] == call.call_id and part["name"] == call.name:
+        return _known(part) or part
+    return {"type": "tool_use", "id": call.call_id, "name": call.name,
+            "input": input_object(call.value)}  # fmt: skip
+
+
+def input_object(value: Any) -> dict[str, Any]:
+    """A call's input as the object that most providers want. What is none stands in one."""
+    if isinstance(value, str):
+        decoded = decoded_object(value)
+        return {"input": value} if decoded is None else decoded
+    if isinstance(value, dict):
+        return value
+    return {} if value is None else {"input": value}
+
+
+def thinking_block(piece: Piece) -> Part | None:
+    """The block of reasoning, None unless it has Anthropic's signature."""
+    signature = piece.signature
+    if signature is None or signature.provider != "anthropic":
+        return None
+    if signature.is_redacted:
+        return {"type": "redacted_thinking", "data": signature.value}
+    return {"type": "thinking", "thinking": piece.text, "signature": signature.value}
+
+
+def _result(result: Piece, omitted: Omissions) -> Part:
+    part = result.part
+    is_own = result.original is not None
+    if "tool_use_id" in part and _is_acceptable(part, is_own):
+        # As it came: thinking that followed is bound to it.
+        is_foreign = has_foreign_media(result, lambda block: "source" in block)
+        if omitted.is_as_it_came(result) and not is_foreign:
+            return {**_own_block(part), "tool_use_id": result.call_id}
+        if not is_own and not omitted.has(result) and not is_foreign:
+            return {**(_known(part) or part), "tool_use_id": result.call_id}
+    if is_own:
+        omitted.add(result, "a result rewritten so that Claude takes it")
+    value = contents(result)
+    block: Part = {"type": "tool_result", "tool_use_id": result.call_id, "content": value}
+    if not isinstance(value, str):
+        block["content"] = _blocks(value, USER, omitted) or left_out(value)
+    if "status" in part and part["type"] == "tool_result":
+        block["status"] = part["status"]
+    elif result.is_error:
+        block["is_error"] = True
+    return block
+
+
+def _is_acceptable(result: Part, is_own: bool) -> bool:
+    """Whether the API takes a result's content as a client wrote it."""
+    content = result.get("content")
+    if not isinstance(content, list):
+        return isinstance(content, str) and not content.isspace() and content != ""
+    return bool(content) and all(
+        isinstance(block, dict)
+        and isinstance(block.get("type"), str)
+        and (is_own or _known(block) == block)
+        and (block["type"] != "text" or string_or_empty(block.get("text")).strip())
+        and (block["type"] == "text" or not result.get("is_error"))
+        for block in content
+    )
+
+
+def media_block(part: Part, media: Media | None) -> Part | None:
+    """An image or a document, None where Claude takes none such."""
+    if "source" in part:
+        return _known(part)
+    if media is None:
+        return None
+    if media.file_id:
+        source = {"type": "file", "file_id": media.file_id}
+    elif media.url:
+        source = {"type": "url", "url": media.url}
+    elif media.mime == "text/plain":
+        text = decoded_text(media.data)
+        source = {"type": "text", "media_type": media.mime, "data": text}
+        return {"type": "document", "source": source} if text.strip() else None
+    else:
+        source = {"type": "base64", "media_type": media.mime, "data": media.data}
+    if media.kind == "image" and (not media.data or media.mime in IMAGE_TYPES):
+        return {"type": "image", "source": source}
+    if media.kind == "file" and media.mime in (PDF, ""):
+        return {"type": "document", "source": source}
+    return None

@@ -1,0 +1,466 @@
+"""Amazon Bedrock's Converse API.
+
+Shapes: botocore 1.45.8 (`data/bedrock-runtime`, `ContentBlock`). A block has no `type`, but one
+member that names its kind. Each block becomes the part that other formats know. What only Bedrock
+has stands in the part's `bedrock`, and a block without such a part is kept whole. Bytes are base64,
+as in Bedrock's own JSON.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from context_windows.formats.acceptance import CACHE_MARKS_MAX, ModelRules
+from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.turns import (
+    ASSISTANT,
+    RECEIVED_TEXT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    CrossesSeam,
+    Marked,
+    Omissions,
+    Turn,
+    has_foreign_media,
+    left_out,
+    request_members,
+)
+from context_windows.messages.media import BEDROCK_FORMATS, Media
+from context_windows.messages.outputs import MEDIA_TEXT, contents
+from context_windows.messages.parts import CALL, REASONING, TEXT, Piece
+from context_windows.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
+    source_format,
+    string_or_empty,
+)
+
+NAME_CHARACTERS_MAX = 180
+"""Of a document's name. Bedrock takes 200, and a repeated name gets a number."""
+DOCUMENT_TEXT = "[document]"
+"""Bedrock refuses a message that has a document but no text."""
+
+_FILES = ("image", "document", "video", "audio")
+_MIMES = {
+    (mime.partition("/")[0] if mime.startswith(_FILES) else "document", format): mime
+    for mime, format in reversed(BEDROCK_FORMATS.items())
+}
+"""By the kind of block and its `format`."""
+
+_OWN_FEATURES = ("claude", "nova")
+"""Models with cache points and with a result's `status`."""
+_RESULTS_ALONE = ("llama", "mistral", "mixtral", "pixtral", "ministral", "magistral", "command")
+"""Models that refuse a message with results and other blocks."""
+_NO_REASONING = ("claude", "deepseek-r1", "llama", "mistral", "mixtral", "pixtral", "command")
+"""Models that refuse reasoning without a signature."""
+
+
+def parse_message(message: dict[str, Any]) -> ParsedMessage:
+    """The role and the canonical parts of a `Message`."""
+    role, content = require_text(message.get("role"), "role"), message.get("content")
+    if isinstance(content, str):
+        return role, [{"type": "text", "text": content}]
+    blocks = enumerate(objects(content, "content"))
+    return role, [_part(block, role, f"content[{at}]") for at, block in blocks]
+
+
+def _part(block: Part, role: str, field: str) -> Part:
+    if not block or "type" in block:
+        raise FormatError(f'{field} must be a block of Bedrock, such as {{"text": "Hi"}}.', field)
+    kind, value = next(iter(block.items()))
+    made = None
+    if len(block) == 1 and kind == "text" and isinstance(value, str):
+        made = {"type": "text", "text": value}
+    elif len(block) == 1 and isinstance(value, dict):
+        made = _canonical(kind, value, role, f"{field}.{kind}")
+    return made or {"type": "bedrock", **block}
+
+
+def _canonical(kind: str, value: Part, role: str, field: str) -> Part | None:
+    """The part of a block. None if only Bedrock knows it, as the tools that it ran itself."""
+    if kind == "toolUse" and value.get("type") != "server_tool_use":
+        call_id = require_text(value.get("toolUseId"), f"{field}.toolUseId")
+        name = require_text(value.get("name"), f"{field}.name")
+        part = {"type": "tool_call", "tool_call_id": call_id, "name": name}
+        return _with_rest(
+            {**part, "input": value.get("input")}, value, "toolUseId", "name", "input"
+        )
+    if kind == "toolResult" and role != ASSISTANT:
+        return _result_part(value, field)
+    if kind == "reasoningContent":
+        return _reasoning_part(value)
+    if kind in _FILES:
+        return _file_part(kind, value)
+    if kind == "searchResult" and (texts := _texts(value.get("content"))):
+        content = [{"type": "text", "text": text} for text in texts]
+        return {**value, "type": "search_result", "content": content}
+    if kind == "citationsContent" and len(texts := _texts(value.get("content"))) == 1:
+        rest = {name: each for name, each in value.items() if name != "content"}
+        return {"type": "text", "text": texts[0], "bedrock": {kind: rest}}
+    if kind == "citationsContent" and texts:
+        return {"type": "text", "text": "".join(texts), "bedrock": {kind: value}}
+    guarded = dict(object_or_empty(value.get("text"))) if kind == "guardContent" else {}
+    if isinstance(text := guarded.pop("text", None), str):
+        return {"type": "text", "text": text, "bedrock": {kind: guarded}}
+    image = object_or_empty(value.get("image")) if kind == "guardContent" else {}
+    file = _file_part("image", image)
+    return file and {**file, "bedrock": {kind: {}}}
+
+
+def _with_rest(part: Part, value: Part, *known: str) -> Part:
+    rest = {name: each for name, each in value.items() if name not in known}
+    return {**part, "bedrock": rest} if rest else part
+
+
+def _texts(blocks: Any) -> list[str]:
+    """The texts of blocks that are nothing else."""
+    if not isinstance(blocks, list):
+        return []
+    texts = [block.get("text") for block in blocks if isinstance(block, dict) and len(block) == 1]
+    found = [text for text in texts if isinstance(text, str)]
+    return found if len(found) == len(blocks) else []
+
+
+def _result_part(value: Part, field: str) -> Part:
+    """The output is a text or an object if the result has just that, else a list of parts."""
+    call_id = require_text(value.get("toolUseId"), f"{field}.toolUseId")
+    blocks = objects(value.get("content"), f"{field}.content")
+    output: Any
+    if len(texts := _texts(blocks)) == 1:
+        output = texts[0]
+    elif len(blocks) == 1 and len(blocks[0]) == 1 and isinstance(blocks[0].get("json"), dict):
+        output = blocks[0]["json"]
+    else:
+        output = [
+            {"type": "text", "text": compact(block), "bedrock": {"json": True}}
+            if block.keys() == {"json"}
+            else _part(block, ASSISTANT, f"{field}.content[{position}]")
+            for position, block in enumerate(blocks)
+        ]
+    part = {"type": "tool_result", "tool_call_id": call_id, "output": output}
+    if value.get("status") in ("success", "error"):
+        part["is_error"] = value["status"] == "error"
+    return _with_rest(part, value, "toolUseId", "content", "status")
+
+
+def _reasoning_part(value: Part) -> Part | None:
+    if isinstance(data := value.get("redactedContent"), str):
+        return {"type": "redacted_thinking", "data": data}
+    found = object_or_empty(value.get("reasoningText"))
+    if not isinstance(found.get("text"), str):
+        return None
+    return {**found, "type": "reasoning"}
+
+
+def _file_part(kind: str, value: Part) -> Part | None:
+    source = object_or_empty(value.get("source"))
+    name = string_or_empty(value.get("name"))
+    texts = [source["text"]] if isinstance(source.get("text"), str) else []
+    if kind == "document" and (texts or (texts := _texts(source.get("content")))):
+        text: Part = {"type": "text", "media_type": "text/plain", "data": texts[0]}
+        if "content" in source:
+            text = {"type": "content", "content": [{"type": "text", "text": one} for one in texts]}
+        part = {"type": "document", "source": text, "title": name}
+        return _with_rest(part, value, "source", "name")
+    format = string_or_empty(value.get("format"))
+    mime = _MIMES.get((kind, format), "" if kind == "document" else f"{kind}/*")
+    part = {"type": "file", "mediaType": mime, **({"filename": name} if name else {})}
+    known = ("name", "format") if (kind, format) in _MIMES else ("name",)
+    if isinstance(data := source.get("bytes"), str):
+        return _with_rest({**part, "data": data}, value, "source", *known)
+    if isinstance(uri := object_or_empty(source.get("s3Location")).get("uri"), str):
+        return _with_rest({**part, "url": uri}, value, *known)
+    return None
+
+
+def detect_style(message: dict[str, Any]) -> None:
+    """Messages are written in one way only."""
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The `Message` that such parts came from."""
+    return {"role": message["role"], "content": [_block_again(part) for part in message["parts"]]}
+
+
+def _block_again(part: Part) -> Part:
+    kind, rest = part["type"], object_or_empty(part.get("bedrock"))
+    if kind == "text":
+        return _text_again(part["text"], rest)
+    if kind == "tool_call":
+        call = {"toolUseId": part["tool_call_id"], "name": part["name"], "input": part["input"]}
+        return {"toolUse": {**call, **rest}}
+    if kind == "tool_result":
+        result = {"toolUseId": part["tool_call_id"], "content": _content_again(part["output"])}
+        if "is_error" in part:
+            result["status"] = "error" if part["is_error"] else "success"
+        return {"toolResult": {**result, **rest}}
+    members = {name: value for name, value in part.items() if name != "type"}
+    if kind == "reasoning":
+        return {"reasoningContent": {"reasoningText": members}}
+    if kind == "redacted_thinking":
+        return {"reasoningContent": {"redactedContent": part["data"]}}
+    if kind == "search_result":
+        return {"searchResult": {**members, "content": _content_again(part["content"])}}
+    if kind == "document":
+        given = part["source"]
+        source = {"text": given.get("data")}
+        if "content" in given:
+            source = {"content": _content_again(given["content"])}
+        return {"document": {"name": part["title"], "source": source, **rest}}
+    if kind == "file":
+        media = Media("", part["mediaType"], part.get("data", ""), part.get("url", ""))
+        return _file_block(media._replace(name=part.get("filename", "")), rest)
+    return members
+
+
+def _text_again(text: str, rest: Part) -> Part:
+    if "guardContent" in rest:
+        return {"guardContent": {"text": {**object_or_empty(rest["guardContent"]), "text": text}}}
+    if "citationsContent" in rest:
+        cited = object_or_empty(rest["citationsContent"])
+        is_whole = "".join(_texts(cited.get("content"))) == text
+        return {"citationsContent": cited if is_whole else {**cited, "content": [{"text": text}]}}
+    return ("json" in rest and decoded_object(text)) or {"text": text}
+
+
+def _content_again(output: Any) -> list[Part]:
+    if isinstance(output, list):
+        return [_block_again(part) for part in output]
+    return [{"text": output} if isinstance(output, str) else {"json": output}]
+
+
+def _file_block(media: Media, rest: Part) -> Part:
+    family = media.mime.partition("/")[0]
+    made: Part = {"format": BEDROCK_FORMATS[media.mime]} if media.mime in BEDROCK_FORMATS else {}
+    made["source"] = {"s3Location": {"uri": media.url}} if media.url else {"bytes": media.data}
+    if "guardContent" in rest:
+        return {"guardContent": {"image": made}}
+    if family in _FILES:
+        return {family: {**made, **rest}}
+    return {"document": {**made, "name": media.name, **rest}}
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"system": […], "messages": […]}`, for `converse` and `converse_stream`."""
+    writer = _Writer(arranged, rules, omitted)
+    for turn in arranged.turns:
+        writer.write(turn)
+    writer.move_seam()
+    return {"system": writer.system, "messages": writer.messages}
+
+
+class _Writer:
+    """Writes turn after turn. In a request, user and assistant take turns."""
+
+    def __init__(self, arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> None:
+        self.system: list[Part] = []
+        self.messages: list[dict[str, Any]] = []
+        self._rules = rules
+        self._omitted = omitted
+        self._has_own_features = rules.is_history or not rules.model or self._is(_OWN_FEATURES)
+        self._is_unknown = rules.media is None  # such as the ARN of an inference profile
+        self._last: list[Piece] = []
+        """The last piece of the last message, if there is one."""
+        self._names: Counter[str] = Counter()
+        """Of the documents behind the seam."""
+        self._seam = arranged.seam
+        self._marked = arranged.marked
+
+    def move_seam(self) -> None:
+        self._seam.names = self._seam.names.plus(self._names.elements())
+        if self.messages:
+            self._seam.role = self.messages[-1]["role"]
+
+    def _is(self, families: tuple[str, ...]) -> bool:
+        return self._rules.model.startswith(families)
+
+    def write(self, turn: Turn) -> None:
+        speaker = turn.speaker
+        if turn.pieces and request_members(turn.pieces[0].original or {}, "role", "content"):
+            self._omitted.add_lost_members(turn.message, [], "bedrock")
+        blocks = self._blocks(turn.pieces, speaker)
+        if speaker == USER and all("cachePoint" in block for block, _ in blocks):
+            blocks.insert(0, ({"text": left_out(turn.pieces)}, turn.pieces[0]))
+        self._say(speaker, blocks)
+        behind: list[Piece] = []
+        if turn.results:
+            results = [self._result(result, behind) for result in turn.results]
+            self.messages.append({"role": USER, "content": results})
+            self._omitted.add_joined(turn.results)
+            self._last = turn.results[-1:]
+        if behind and all(call.results for call in turn.calls):
+            self._say(USER, [({"text": MEDIA_TEXT}, behind[0]), *self._blocks(behind, USER)])
+
+    def _blocks(self, pieces: Sequence[Piece], speaker: str) -> list[tuple[Part, Piece]]:
+        blocks: list[tuple[Part, Piece]] = []
+        for piece in pieces:
+            block = self._block(piece, speaker)
+            if isinstance(block, str):
+                self._omitted.add(piece, block)
+            else:
+                blocks.append((block, piece))
+        while blocks and blocks[-1][1].kind == REASONING and not self._rules.is_history:
+            self._omitted.add(blocks.pop()[1], "reasoning that led to nothing")
+        # Calls come last, or after what follows them the results seem missing.
+        if not any(piece.kind == REASONING or _is_own(piece) for _, piece in blocks[1:]):
+            blocks.sort(key=lambda each: each[1].kind == CALL)
+        kinds = {kind for block, _ in blocks for kind in block}
+        if "document" in kinds and "text" not in kinds:
+            blocks.insert(0, ({"text": DOCUMENT_TEXT}, blocks[0][1]))
+            self._omitted.add_message(blocks[0][1].message, "a text added: a document needs one")
+        return blocks
+
+    def _say(self, speaker: str, blocks: list[tuple[Part, Piece]]) -> None:
+        said = [block for block, _ in blocks if "cachePoint" not in block]
+        count = len(self.messages)
+        content = self._open_content(speaker, bool(said))
+        if blocks and content is not self.system:
+            pieces = [piece for _, piece in blocks]
+            self._omitted.add_joined([*(self._last if content else ()), *pieces])
+            self._last = pieces[-1:]
+        if len(self.messages) > count + 1:
+            self._omitted.add_message(
+                blocks[0][1].message, "an answer to the results added before it"
+            )
+        for block, piece in blocks:
+            if "cachePoint" not in block:
+                content.append(block)
+            elif not content or "cachePoint" in content[-1]:
+                self._omitted.add(piece, "a cache point behind nothing")
+            else:
+                self._add_cache_point(content, block, piece)
+
+    def _open_content(self, speaker: str, says_more: bool) -> list[Part]:
+        """The list to which the speaker's next blocks are added."""
+        if speaker == SYSTEM and not self._rules.is_history:
+            return self.system
+        if not self.messages and speaker == self._seam.role:
+            raise CrossesSeam
+        last = self.messages[-1] if self.messages and not self._rules.is_history else None
+        content: list[Part] = []
+        if last and last["role"] == speaker:
+            content = last["content"]
+            if not (says_more and self._is(_RESULTS_ALONE) and "toolResult" in content[0]):
+                return content
+            self.messages.append({"role": ASSISTANT, "content": [{"text": RECEIVED_TEXT}]})
+            content = []
+        if says_more:
+            self.messages.append({"role": speaker, "content": content})
+        return content
+
+    def _add_cache_point(self, content: list[Part], block: Part, piece: Piece) -> None:
+        before = piece.message["parts"][piece.position - 1]
+        if "document" in content[-1] and before["type"] == "text" and before["text"].isspace():
+            content.append({"text": before["text"]})  # Few documents take a point right behind.
+        content.append(block)
+        self._marked.append(
+            Marked(1, content is self.system, partial(self._unmark, content, block, piece))
+        )
+
+    def _unmark(self, content: list[Part], point: Part, piece: Piece) -> None:
+        content[:] = [each for each in content if each is not point]
+        self._omitted.add(piece, f"Bedrock takes {CACHE_MARKS_MAX} cache points")
+
+    def _block(self, piece: Piece, speaker: str) -> Part | str:
+        """The block of a piece, or why there is none."""
+        part = piece.part
+        rest = object_or_empty(part.get("bedrock")) if _is_own(piece) else {}
+        if piece.kind == TEXT:
+            return _text_again(piece.text, rest)
+        if piece.kind == CALL:
+            call = {"toolUseId": piece.call_id, "name": piece.name}
+            return {"toolUse": {**call, "input": input_object(piece.value), **rest}}
+        if piece.kind == REASONING:
+            return self._reasoning(piece) if speaker == ASSISTANT else {"text": piece.text}
+        if "cachePoint" in part and not (self._has_own_features or self._is_unknown):
+            return "the model takes no cache point"
+        if part["type"] == "bedrock":
+            return _block_again(part)
+        media = piece.media
+        if speaker == USER and media and (_is_own(piece) or _is_carried(media)):
+            is_kept = _is_own(piece) and "format" in rest  # one that the store does not know
+            return self._named(_block_again(part) if is_kept else _file_block(media, rest), piece)
+        if speaker == USER and part["type"] in ("document", "search_result") and _is_own(piece):
+            return self._named(_block_again(part), piece)
+        return f"Bedrock's messages cannot hold {part['type']} of this kind"
+
+    def _named(self, block: Part, piece: Piece) -> Part:
+        """A document with a name that Bedrock takes, and that no earlier one has."""
+        given = object_or_empty(block.get("document")).get("name")
+        if not isinstance(given, str) or self._rules.is_history:
+            return block
+        words = re.sub(r"[^A-Za-z0-9()\[\]-]+", " ", given)[:NAME_CHARACTERS_MAX].strip()
+        name = base = words or "document"
+        earlier = self._seam.names
+        while name in self._names or earlier.count(name):
+            self._names[base] += 1
+            name = f"{base} ({self._names[base] + earlier.count(base)})"
+        self._names[name] += 1
+        if name != given and _is_own(piece):
+            self._omitted.add(piece, "a document's name that Bedrock refuses is changed")
+        return {"document": {**block["document"], "name": name}}
+
+    def _reasoning(self, piece: Piece) -> Part | str:
+        """Converse does not say which model answered, so the kind of reasoning has to."""
+        signature, model = piece.signature, self._rules.model
+        if signature is None:
+            is_taken = _is_own(piece) and not piece.is_refused and not self._is(_NO_REASONING)
+            if self._rules.is_history or is_taken:
+                return {"reasoningContent": {"reasoningText": {"text": piece.text}}}
+            return "reasoning without a signature for this model"
+        is_writer = _is_own(piece) and "model" in piece.message["metadata"]
+        is_claude = not model or self._is(("claude",)) or (_is_own(piece) and self._is_unknown)
+        if signature.provider != "anthropic" or not (is_claude or is_writer):
+            return "reasoning with the signature of another model"
+        if signature.is_redacted:
+            return {"reasoningContent": {"redactedContent": signature.value}}
+        signed = {"text": piece.text, "signature": signature.value}
+        return {"reasoningContent": {"reasoningText": signed}}
+
+    def _result(self, result: Piece, behind: list[Piece]) -> Part:
+        """A result's block. Media that the model may not take there goes to `behind`."""
+        part, is_own = result.part, _is_own(result) and "tool_call_id" in result.part
+        made: Part = {"toolUseId": result.call_id, "content": self._content(result, behind)}
+        if is_own:
+            made |= object_or_empty(part.get("bedrock"))
+        if (is_own and "is_error" in part) or (result.is_error and self._has_own_features):
+            made["status"] = "error" if result.is_error else "success"
+        return {"toolResult": made}
+
+    def _content(self, result: Piece, behind: list[Piece]) -> list[Part]:
+        value = result.value
+        is_foreign = has_foreign_media(result, lambda item: item.get("type") != "text")
+        if _is_own(result) and is_foreign:
+            self._omitted.add(result, "media of a result sent in blocks of its own")
+        elif _is_own(result) and isinstance(value, list):
+            blocks = [self._named(block, result) for block in _content_again(value)]
+            if said := [block for block in blocks if str(block.get("text", "-")).strip()]:
+                return said
+        found = contents(result)
+        if isinstance(found, str):
+            is_object = isinstance(value, dict) and _is_own(result)
+            return [{"json": value} if is_object else {"text": found}]
+        inside: list[Piece] = []
+        for piece in found:
+            is_image = piece.media is not None and piece.media.kind == "image"
+            is_inside = piece.kind == TEXT or (is_image and self._has_own_features)
+            (inside if is_inside else behind).append(piece)
+        return [block for block, _ in self._blocks(inside, USER)] or [{"text": MEDIA_TEXT}]
+
+
+def _is_carried(media: Media) -> bool:
+    return media.mime in BEDROCK_FORMATS and bool(media.data or media.url.startswith("s3://"))
+
+
+def _is_own(piece: Piece) -> bool:
+    return source_format(piece.message) == "bedrock"

@@ -1,0 +1,412 @@
+"""Gemini's contents, as google-genai and Google's JavaScript SDK have them.
+
+Shapes: google-genai 3.10.0, `types.Part`. Its parts have no `type`, and their members are written
+`functionCall` or `function_call`. Calls often have no id: then the name is the id, with a number
+for the second call of that name in a message.
+"""
+
+from collections import Counter
+from itertools import zip_longest
+from operator import is_not
+from typing import Any
+
+import msgspec
+
+from context_windows.formats.acceptance import ANYWHERE, ModelRules
+from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    CrossesSeam,
+    Omissions,
+    Turn,
+    left_out,
+    request_members,
+    sole_original,
+    without_nulls,
+)
+from context_windows.messages.media import Media
+from context_windows.messages.outputs import text_and_media
+from context_windows.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT, Piece
+from context_windows.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
+)
+
+MODEL = "model"
+
+SKIPPED_SIGNATURE = "skip_thought_signature_validator"
+"""Google's documented stand-in for calls that another model made."""
+
+_SNAKE = {
+    "functionCall": "function_call",
+    "functionResponse": "function_response",
+    "inlineData": "inline_data",
+    "fileData": "file_data",
+    "thoughtSignature": "thought_signature",
+    "mimeType": "mime_type",
+    "fileUri": "file_uri",
+    "displayName": "display_name",
+}
+_CAMEL = {snake: camel for camel, snake in _SNAKE.items()}
+
+
+def parse_message(content: dict[str, Any]) -> ParsedMessage:
+    """The role and the canonical parts of a `Content`."""
+    role = content.get("role") or USER
+    counts: Counter[str] = Counter()
+    parts = [
+        _part(part, counts, f"parts[{position}]")
+        for position, part in enumerate(objects(content.get("parts"), "parts"))
+    ]
+    if parts and all(part["type"] == "tool_result" for part in parts):
+        return "tool", parts
+    return ASSISTANT if role == MODEL else require_text(role, "role"), parts
+
+
+def _part(given: Part, counts: Counter[str], field: str) -> Part:
+    part = {name: value for name, value in _in_camel(given).items() if value is not None}
+    part.pop("type", None)
+    signature = part.pop("thoughtSignature", None)
+    made = _canonical(part, counts, field)
+    if signature is not None:
+        made["thoughtSignature"] = signature
+    return made
+
+
+def _canonical(part: Part, counts: Counter[str], field: str) -> Part:
+    if isinstance(text := part.get("text"), str):
+        if part.get("thought") is True:
+            return {"type": "reasoning", "text": text}
+        return {"type": "text", "text": text}
+    if isinstance(call := part.get("functionCall"), dict):
+        name = require_text(call.get("name"), f"{field}.functionCall.name")
+        call_id = call.get("id") or _id_by_name(name, counts)
+        value = call.get("args") or {}
+        return {"type": "tool_call", "tool_call_id": call_id, "name": name, "input": value}
+    if isinstance(answer := part.get("functionResponse"), dict):
+        name = require_text(answer.get("name"), f"{field}.functionResponse.name")
+        call_id = answer.get("id") or _id_by_name(name, counts)
+        output = _output(answer)
+        return {"type": "tool_result", "tool_call_id": call_id, "name": name, "output": output}
+    for name in ("functionCall", "functionResponse"):
+        if name in part:
+            raise FormatError(f"{field}.{name} must be an object.", f"{field}.{name}")
+    if file := _file(part):
+        return file
+    if not part:
+        raise FormatError(f"{field} is empty.", field)
+    return {"type": "gemini", **part}
+
+
+def _file(part: Part) -> Part | None:
+    for member, where, name in (("inlineData", "data", "data"), ("fileData", "fileUri", "url")):
+        if isinstance(data := part.get(member), dict):
+            data = _in_camel(data)
+            made = {"type": "file", "mediaType": data.get("mimeType") or "", name: data.get(where)}
+            title = data.get("displayName")
+            return {**made, "filename": title} if isinstance(title, str) else made
+    return None
+
+
+def _output(answer: Part) -> Any:
+    """The object that a function returned. With files it is a list: a text, and the files."""
+    response, parts = answer.get("response"), answer.get("parts")
+    given = parts if isinstance(parts, list) else ()
+    files = [file for part in given if isinstance(part, dict) and (file := _file(_in_camel(part)))]
+    if not files:
+        return response
+    text = response.get("output") if isinstance(response, dict) and len(response) == 1 else None
+    return [{"type": "text", "text": text if isinstance(text, str) else compact(response)}, *files]
+
+
+def _in_camel(part: Part) -> Part:
+    return {_CAMEL.get(name, name): value for name, value in part.items()}
+
+
+def _id_by_name(name: str, counts: Counter[str]) -> str:
+    counts[name] += 1
+    return name if counts[name] == 1 else f"{name}:{counts[name]}"
+
+
+def detect_style(content: dict[str, Any]) -> str | None:
+    """How members are written: as the API does it, or as the Python SDK's dumps do."""
+    names = (name for part in content["parts"] for name in part)
+    return "snake" if any(name in _CAMEL for name in names) else None
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The `Content` that such parts usually came from."""
+    counts: Counter[str] = Counter()
+    parts = [_part_again(part, counts) for part in message["parts"]]
+    role = MODEL if message["role"] == ASSISTANT else message["role"]
+    made = {"role": USER if role == "tool" else role, "parts": parts}
+    return _in_snake(made) if style == "snake" else made
+
+
+def _part_again(part: Part, counts: Counter[str]) -> Part:
+    kind = part["type"]
+    made: Part
+    if kind == "text":
+        made = {"text": part["text"]}
+    elif kind == "reasoning":
+        made = {"text": part["text"], "thought": True}
+    elif kind == "tool_call":
+        call_id, name = part["tool_call_id"], part["name"]
+        made = {"functionCall": _named(call_id, name, counts, {"args": part["input"]})}
+    elif kind == "tool_result":
+        call_id, name = part["tool_call_id"], part.get("name", "")
+        made = {"functionResponse": _named(call_id, name, counts, _response_again(part["output"]))}
+    elif kind == "file":
+        made = _file_again(part)
+    else:
+        made = {name: value for name, value in part.items() if name != "type"}
+    if "thoughtSignature" in part:
+        made["thoughtSignature"] = part["thoughtSignature"]
+    return made
+
+
+def _response_again(output: Any) -> Part:
+    if not isinstance(output, list) or not all(_is_content(part) for part in output):
+        return {"response": output}
+    text = output[0].get("text", "")
+    files = [_file_again(part) for part in output[1:]]
+    return {"response": decoded_object(text) or {"output": text}, "parts": files}
+
+
+def _is_content(part: Any) -> bool:
+    return isinstance(part, dict) and ("text" in part or "mediaType" in part)
+
+
+def _file_again(part: Part) -> Part:
+    made = {"mimeType": part["mediaType"]}
+    if "filename" in part:
+        made["displayName"] = part["filename"]
+    if "url" in part:
+        return {"fileData": {"fileUri": part["url"], **made}}
+    return {"inlineData": {"data": part.get("data"), **made}}
+
+
+def _named(call_id: str, name: str, counts: Counter[str], payload: Part) -> Part:
+    by_name = _id_by_name(name, counts)
+    return {"name": name, **payload} if call_id == by_name else {
+        "id": call_id, "name": name, **payload
+    }  # fmt: skip
+
+
+def _in_snake(value: Any) -> Any:
+    """The members of parts in the Python SDK's writing; arguments and outputs stay."""
+    if isinstance(value, list):
+        return [_in_snake(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        _SNAKE.get(name, name): one if name in ("args", "response") else _in_snake(one)
+        for name, one in value.items()
+    }
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
+    config). `system_instruction` is None if there is none."""
+    system: list[Part] = []
+    seam = arranged.seam
+    before = _outline(*seam.of_dialect) if seam.of_dialect else None
+    contents = [before] if before else []
+    for turn in arranged.turns:
+        if turn.speaker == SYSTEM and rules.system != ANYWHERE:
+            if before:
+                raise CrossesSeam
+            for piece in turn.pieces:
+                if piece.kind != TEXT:
+                    omitted.add(piece, "Gemini's system instruction holds text only")
+                else:
+                    system.append(_own_part(piece, rules, omitted) or {"text": piece.text})
+        elif turn.speaker == ASSISTANT:
+            _answer(turn, rules, omitted, contents)
+        else:
+            parts = _parts(turn.pieces, rules, omitted) or [{"text": left_out(turn.pieces)}]
+            _say(contents, _Content(turn.speaker, list(turn.pieces), parts), rules)
+    written = [_content(each, omitted) for each in contents if each is not before]
+    if written:
+        ends = contents[-1].pieces[:1] + contents[-1].pieces[-1:]
+        seam.of_dialect = contents[-1].role, [(each.kind, each.original and {}) for each in ends]
+    return {"system_instruction": {"parts": system} if system else None, "contents": written}
+
+
+class _Content(msgspec.Struct, gc=False):
+    role: str
+    pieces: list[Piece]
+    parts: list[Part]
+
+
+def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Content:
+    """Stands for the last content before a seam. It has no parts, and of its first and last piece
+    only what `_say` reads."""
+    return _Content(role, [Piece(kind, {}, {}, 0, original=came) for kind, came in ends], [])
+
+
+def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
+    omitted.add_joined(content.pieces)
+    original = sole_original(content.pieces)
+    members = request_members(original, "role", "parts") if original else {}
+    return {"role": content.role, "parts": content.parts, **members}
+
+
+def _say(contents: list[_Content], said: _Content, rules: ModelRules) -> None:
+    """Add parts; in a request, those of one speaker are one content. Responses stay alone in
+    theirs. What came in this format stays as it came, but a call must follow a user's content."""
+    last = contents[-1] if contents and not rules.is_history else None
+    joins = False
+    if last and last.role == said.role:
+        before, first = last.pieces[-1] if last.pieces else None, said.pieces[0]
+        if before is None or before.original is None or first.original is None:
+            joins = before is None or last.pieces[0].kind != RESULT
+        else:
+            joins = before.message is first.message or any(one.kind == CALL for one in said.pieces)
+    if last and joins:
+        if not last.parts:
+            raise CrossesSeam
+        last.pieces.extend(said.pieces)
+        last.parts.extend(said.parts)
+        if any(one.kind == CALL for one in said.pieces):  # The model may have spoken before, too.
+            _say(contents, contents.pop(), rules)
+    elif said.parts:
+        contents.append(said)
+
+
+def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_Content]) -> None:
+    parts = _parts(turn.pieces, rules, omitted)
+    calls = turn.calls
+    sent = [part for part in parts if _member(part, "functionCall")]
+    if sent and rules.signed_calls and not _member(sent[0], "thoughtSignature"):
+        sent[0]["thoughtSignature"] = SKIPPED_SIGNATURE
+        omitted.add_message(calls[0].message, "a stand-in signature added", calls[0].position)
+    if turn.pieces:
+        _say(contents, _Content(MODEL, list(turn.pieces), parts), rules)
+    if not calls:
+        return
+    responses = _Content(USER, [], [])
+    behind: list[Part] = []
+    for call, part in zip_longest(calls, sent):
+        has_id = "id" in _member(part, "functionCall") if part else rules.named_calls
+        for result in call.results:
+            response, media = _response(result, has_id, rules, omitted)
+            responses.pieces.append(result)
+            responses.parts.append(response)
+            behind += media
+    if any(map(is_not, responses.pieces, turn.results)):
+        for result in responses.pieces:
+            omitted.add_message(result.message, "sent in the order of the calls")
+    if responses.parts:
+        contents.append(responses)
+    if behind and all(call.results for call in calls):
+        contents.append(_Content(USER, [], behind))
+
+
+def _member(part: Part, name: str) -> Any:
+    """A member of a part in either spelling."""
+    return part.get(name) or part.get(_SNAKE[name])
+
+
+def _parts(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> list[Part]:
+    parts = []
+    for piece in pieces:
+        if piece.original and (part := _own_part(piece, rules, omitted)) is not None:
+            parts.append(part)
+            continue
+        part = _sent(piece, rules)
+        if part is None:
+            omitted.add(piece, f"Gemini's contents cannot hold {piece.part['type']} of this kind")
+            continue
+        if piece.signature and piece.signature.provider == "google":
+            part["thoughtSignature"] = piece.signature.value
+        parts.append(part)
+    return parts
+
+
+def _original_part(piece: Piece) -> Part | None:
+    parts = object_or_empty(piece.original).get("parts") or ()
+    return without_nulls(parts[piece.position]) if piece.position < len(parts) else None
+
+
+def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
+    """A part as it came, without what only its writer takes if that is another model."""
+    part = _original_part(piece) if omitted.is_as_it_came(piece) else None
+    if part is None or (piece.kind == REASONING and (piece.is_refused or piece.by_other_model)):
+        return None
+    if piece.is_refused:
+        part = {name: part[name] for name in part if _CAMEL.get(name, name) != "thoughtSignature"}
+    if piece.kind == CALL and "id" in (call := _member(part, "functionCall")):
+        call["id"] = piece.call_id
+        if piece.by_other_model and not rules.named_calls:
+            del call["id"]
+            piece.call_id = piece.name
+            omitted.add_message(piece.message, "call id left out", piece.position)
+    elif piece.kind == CALL:
+        piece.call_id = piece.name  # so a call that waits is known by its name
+    return part
+
+
+def _sent(piece: Piece, rules: ModelRules) -> Part | None:
+    if piece.kind == TEXT:
+        return {"text": piece.text}
+    if piece.kind == REASONING:
+        is_google = piece.signature is not None and piece.signature.provider == "google"
+        return {"text": piece.text, "thought": True} if is_google or rules.is_history else None
+    if piece.kind == CALL:
+        call = {"name": piece.name, "args": input_object(piece.value)}
+        if rules.named_calls:
+            return {"functionCall": {"id": piece.call_id, **call}}
+        piece.call_id = piece.name  # so a call that waits is known by its name
+        return {"functionCall": call}
+    if piece.kind == MEDIA and piece.media:
+        return _media(piece.media)
+    if piece.part["type"] == "gemini":
+        return {name: value for name, value in piece.part.items() if name != "type"}
+    return None
+
+
+def _media(media: Media) -> Part | None:
+    if media.data and "*" not in media.mime and media.mime:
+        return {"inlineData": {"mimeType": media.mime, "data": media.data}}
+    if media.url and "*" not in media.mime:
+        return {"fileData": {"mimeType": media.mime, "fileUri": media.url}}
+    return None
+
+
+def _response(
+    result: Piece, has_id: bool, rules: ModelRules, omitted: Omissions
+) -> tuple[Part, list[Part]]:
+    """A function's response, which is an object, and the media that has to follow it. It has an id
+    if its call has one."""
+    own = _original_part(result)
+    if own is not None and omitted.is_as_it_came(result):
+        answer = _member(own, "functionResponse")
+        has_files = bool(answer.get("parts")) and not rules.named_calls  # since Gemini 3
+        if isinstance(answer.get("response"), dict) and not has_files:
+            if has_id and "id" in answer:
+                answer["id"] = result.call_id
+            elif not has_id and answer.pop("id", None):
+                omitted.add_message(result.message, "call id left out", result.position)
+            return own, []
+    value = result.value
+    text, pieces = text_and_media(result)
+    media = _parts(pieces, rules, omitted)
+    if media:
+        omitted.add(result, "media of a result sent in a user's message")
+    elif own is not None:
+        omitted.add(result, "an output sent in an object")
+    if not isinstance(value, dict) or not value or pieces:
+        value = {"error" if result.is_error else "output": text}
+    answer = {"name": result.name, "response": value}
+    return {"functionResponse": {"id": result.call_id, **answer} if has_id else answer}, media

@@ -1,0 +1,290 @@
+"""LangChain's messages, as `messages_to_dict` writes and `messages_from_dict` reads them.
+
+Shapes: langchain-core 1.9.5 (`messages/`). Its content blocks are those of the provider or its own;
+calls stand in `tool_calls` and often in the content again.
+"""
+
+from typing import Any
+
+from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.dialects.anthropic import thinking_block
+from context_windows.formats.dialects.responses import reasoning_item
+from context_windows.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Turn,
+    left_out,
+    message_members,
+    sole_original,
+)
+from context_windows.messages.media import Media
+from context_windows.messages.outputs import contents
+from context_windows.messages.parts import CALL, REASONING, TEXT, Piece
+from context_windows.messages.shapes import (
+    NO_ID,
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    call_id_in,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
+)
+
+_ROLES = {"human": USER, "ai": ASSISTANT, "system": SYSTEM, "tool": "tool", "function": "tool"}
+_TYPES = {USER: "human", ASSISTANT: "ai", SYSTEM: "system", "tool": "tool"}
+_CALL_BLOCKS = ("tool_call", "tool_use", "function_call", "tool_call_chunk")
+
+
+def parse_message(message: dict[str, Any]) -> ParsedMessage:
+    """The role and the canonical parts of a message."""
+    data = message_members(message)
+    names = message.get("id")
+    is_dumped = "kwargs" in message and isinstance(names, list)
+    kind = names[-1] if is_dumped and names else message.get("type")
+    kind = require_text(kind, "type").removesuffix("Chunk").removesuffix("Message").lower()
+    role = _ROLES.get(kind) or require_text(data.get("role"), "data.role")
+    content = data.get("content")
+    if role == "tool":
+        name = "tool_call_id" if "tool_call_id" in data else "name"
+        part: Part = {"type": "tool_result"}
+        part["tool_call_id"] = call_id_in(data, name, "data.tool_call_id")
+        part["output"] = content
+        return role, [{**part, "is_error": True} if data.get("status") == "error" else part]
+    parts = _reasoning(data) + _content_parts(content)
+    for position, call in enumerate(objects(data.get("tool_calls") or [], "data.tool_calls")):
+        parts.append(_call(call, f"data.tool_calls[{position}]"))
+    for position, call in enumerate(objects(data.get("invalid_tool_calls") or [], "data")):
+        parts.append(_call(call, f"data.invalid_tool_calls[{position}]"))
+    return role, parts or [{"type": "text", "text": ""}]
+
+
+def _reasoning(data: dict[str, Any]) -> list[Part]:
+    text = object_or_empty(data.get("additional_kwargs")).get("reasoning_content")
+    return [{"type": "reasoning", "text": text}] if isinstance(text, str) and text else []
+
+
+def _content_parts(content: Any) -> list[Part]:
+    if isinstance(content, str):
+        return [{"type": "text", "text": content}] if content else []
+    if not isinstance(content, list):
+        raise FormatError("data.content must be a string or a list of blocks.", "data.content")
+    parts = []
+    for position, block in enumerate(content):
+        if isinstance(block, str):
+            parts.append({"type": "text", "text": block})
+        elif not isinstance(block, dict) or not isinstance(block.get("type"), str):
+            field = f"data.content[{position}]"
+            raise FormatError(f"{field} must be a string or an object with a type.", field)
+        elif block["type"] not in _CALL_BLOCKS:
+            parts.append(block)
+    return parts
+
+
+def _call(call: dict[str, Any], field: str) -> Part:
+    return {
+        "type": "tool_call",
+        "tool_call_id": call_id_in(call, "id", f"{field}.id"),
+        "name": require_text(call.get("name"), f"{field}.name"),
+        "input": call.get("args"),
+    }
+
+
+def detect_style(message: dict[str, Any]) -> str | None:
+    """Words: `flat` if the members are not in `data`, as `message.model_dump()` writes them, `lc`
+    if they are in `kwargs`, `list` if the content is one, `calls` if Claude's calls are in it
+    too, and `reasoning` if that is in `additional_kwargs`."""
+    data = message_members(message)
+    words = ["flat"] if data is message else ["lc"] if data is message.get("kwargs") else []
+    content = data.get("content")
+    words += ["reasoning"] * len(_reasoning(data))
+    if isinstance(content, list):
+        is_call = (isinstance(block, dict) and block.get("type") == "tool_use" for block in content)
+        words += ["list", "calls"] if any(is_call) else ["list"]
+    return " ".join(words) or None
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The message that such parts usually came from."""
+    words = (style or "").split()
+    role, parts = message["role"], message["parts"]
+    kind = _TYPES.get(role, "chat")
+    data: dict[str, Any] = {"content": "", "additional_kwargs": {}, "response_metadata": {}}
+    data |= {"type": kind, "name": None}
+    if kind == "tool":
+        part = parts[0]
+        status = "error" if part.get("is_error") else "success"
+        data |= {"content": part["output"], "tool_call_id": part["tool_call_id"]}
+        data |= {"artifact": None, "status": status}
+    else:
+        if "reasoning" in words and parts[0]["type"] == "reasoning" and len(parts[0]) == 2:
+            data["additional_kwargs"] = {"reasoning_content": parts[0]["text"]}
+            parts = parts[1:]
+        blocks = [part for part in parts if part["type"] != "tool_call"]
+        if "calls" in words:
+            blocks = [_call_block(part) if part["type"] == "tool_call" else part for part in parts]
+        is_text = "list" not in words and len(blocks) == 1 and blocks[0].keys() == {"type", "text"}
+        data["content"] = blocks[0]["text"] if is_text else blocks or ""
+    if kind == "ai":
+        calls = [part for part in parts if part["type"] == "tool_call"]
+        data |= _calls([(part["tool_call_id"], part["name"], part["input"]) for part in calls])
+        data["usage_metadata"] = None
+    if "lc" in words:
+        name = "AIMessage" if kind == "ai" else f"{kind.capitalize()}Message"
+        names = ["langchain_core", "messages", name]
+        return {"lc": 1, "type": "constructor", "id": names, "kwargs": data}
+    return data if "flat" in words else {"type": kind, "data": data}
+
+
+def _call_block(part: Part) -> Part:
+    call_id, name = part["tool_call_id"], part["name"]
+    return {"type": "tool_use", "id": call_id, "name": name, "input": part["input"]}
+
+
+def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
+    """Calls by whether their arguments are an object: one other in `tool_calls` breaks the list."""
+    made: dict[str, list[Part]] = {"tool_calls": [], "invalid_tool_calls": []}
+    for call_id, name, value in calls:
+        if isinstance(value, str):
+            value = decoded_object(value) or value
+        call: Part = {"name": name, "args": value, "id": call_id}
+        if isinstance(value, dict):
+            made["tool_calls"].append({**call, "type": "tool_call"})
+        else:
+            text = value if isinstance(value, str) else compact(value)
+            call |= {"args": text, "error": None, "type": "invalid_tool_call"}
+            made["invalid_tool_calls"].append(call)
+    return made
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"messages": […]}`, for `messages_from_dict`."""
+    messages: list[dict[str, Any]] = []
+    for turn in arranged.turns:
+        if turn.pieces and (data := _own_data(turn, omitted) or _data(turn, omitted)):
+            messages.append({"type": data["type"], "data": data})
+        results = [result for call in turn.calls for result in call.results]
+        if rules.named_calls and all(result.original is not None for result in results):
+            results = turn.results
+        messages += [_result(result, omitted) for result in results]
+    return {"messages": messages}
+
+
+_OF_CHUNKS = ("tool_call_chunks", "chunk_position", "metadata")
+"""Members that a whole message has not. The last is the store's."""
+
+
+def _members(original: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name: value for name, value in message_members(original).items() if name not in _OF_CHUNKS
+    }
+
+
+def _own_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
+    """The members of a message as it came, if the turn is all of that message, unchanged."""
+    original = sole_original(turn.pieces)
+    if original is None or len(turn.pieces) != len(turn.pieces[0].message["parts"]):
+        return None
+    for piece in turn.pieces:
+        if piece.is_refused or not omitted.is_as_it_came(piece):
+            return None
+    for call in turn.calls:
+        # The content and `additional_kwargs` may have the call again, as it was.
+        came_as = call.part.get("tool_call_id"), call.part.get("name")
+        is_renamed = (call.call_id, call.name) != came_as
+        if is_renamed or call.call_id == NO_ID:
+            return None
+    data = {**_members(original), "type": _TYPES[turn.speaker]}
+    if any(not isinstance(call.get("args"), dict) for call in data.get("tool_calls") or ()):
+        return None
+    # Arguments that were no object may stand in one by now.
+    are_objects = all(isinstance(call.value, dict) for call in turn.calls)
+    return None if data.get("invalid_tool_calls") and are_objects else data
+
+
+def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
+    """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
+    omitted.add_joined(turn.pieces)
+    original = sole_original(turn.pieces)
+    data = _members(original) if original else {}
+    extra = object_or_empty(data.get("additional_kwargs"))
+    pieces = turn.pieces
+    if extra.get("reasoning_content") and pieces[0].position == 0:
+        pieces = pieces[1:]
+    blocks = [made for piece in pieces if (made := _block(piece, omitted)) is not None]
+    content: Any = blocks
+    is_list = blocks and isinstance(data.get("content"), list)
+    if not is_list and all(block["type"] == "text" and len(block) == 2 for block in blocks):
+        content = "\n\n".join(block["text"] for block in blocks)
+    if not content and turn.speaker == USER:
+        content = left_out(turn.pieces)
+    if not content and not turn.calls:
+        return None
+    data |= {"type": _TYPES[turn.speaker], "content": content}
+    if turn.message.get("id"):
+        data["id"] = turn.message["id"]
+    if extra:
+        data["additional_kwargs"] = {
+            name: extra[name] for name in extra if name not in ("tool_calls", "function_call")
+        }
+    if turn.speaker == ASSISTANT:
+        data |= _calls([(call.call_id, call.name, call.value) for call in turn.calls])
+    if original and turn.calls:
+        omitted.add_message(turn.message, "calls sent in tool_calls only")
+    return data
+
+
+def _block(piece: Piece, omitted: Omissions) -> Part | None:
+    part = piece.part
+    if piece.kind != CALL and not piece.is_refused and omitted.is_as_it_came(piece):
+        return part
+    if piece.kind == TEXT:
+        return {"type": "text", "text": piece.text}
+    if piece.kind == CALL:
+        return None
+    if piece.kind == REASONING:
+        if (made := _thinking(piece)) is None:
+            omitted.add(piece, "reasoning that the model does not take")
+        return made
+    if piece.media:
+        return _media(piece.media)
+    omitted.add(piece, f"LangChain's messages cannot hold {part['type']} of this kind")
+    return None
+
+
+def _thinking(piece: Piece) -> Part | None:
+    """Reasoning as the provider has it: LangChain's packages know their own provider's."""
+    is_openais = piece.signature is not None and piece.signature.provider == "openai"
+    return reasoning_item(piece) if is_openais else thinking_block(piece)
+
+
+def _media(media: Media) -> Part:
+    made: Part = {"type": media.kind}
+    if media.mime and "*" not in media.mime:
+        made["mime_type"] = media.mime
+    if media.data:
+        return {**made, "base64": media.data}
+    return {**made, "url": media.url} if media.url else {**made, "file_id": media.file_id}
+
+
+def _result(result: Piece, omitted: Omissions) -> dict[str, Any]:
+    own = _members(result.original) if result.original else {}
+    value: Any = contents(result)
+    if not isinstance(value, str):
+        value = [made for piece in value if (made := _block(piece, omitted)) is not None]
+    if own and omitted.is_as_it_came(result) and isinstance(own.get("content"), (str, list)):
+        value = own["content"]
+    elif own:
+        omitted.add(result, "an output rewritten so that the model takes it")
+    status = "error" if result.is_error else "success"
+    data = own or {"name": result.name, "status": status}
+    return {
+        "type": "tool",
+        "data": {**data, "type": "tool", "content": value, "tool_call_id": result.call_id},
+    }

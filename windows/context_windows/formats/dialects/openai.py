@@ -1,0 +1,596 @@
+"""OpenAI's Chat Completions messages, also as DeepSeek, Kimi, Mistral, vLLM and OpenRouter take and
+give them.
+
+Shapes: types of openai 3.72.0 (`types/chat/chat_completion_*_message_param.py`).
+"""
+
+import json
+from collections.abc import Sequence
+from itertools import groupby
+from operator import is_not
+from typing import Any
+
+from context_windows.formats.acceptance import MISTRAL_MODELS, ModelRules
+from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
+from context_windows.formats.turns import (
+    ASSISTANT,
+    RESPONSE_MEMBERS,
+    SIGNATURE_LOST,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Turn,
+    left_out,
+    request_members,
+    sole_original,
+    unknown_members,
+    without_nulls,
+)
+from context_windows.messages.media import read_claims
+from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
+from context_windows.messages.parts import CALL, REASONING, RESULT, TEXT, Piece
+from context_windows.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    call_id_in,
+    compact,
+    decoded_object,
+    object_or_empty,
+    objects,
+    require_text,
+    string_or_empty,
+)
+
+_REASONING_FIELDS = ("reasoning_content", "reasoning")
+_CONTENT_TYPES = frozenset({"text", "refusal", "image_url", "input_audio", "file"})
+_DETAILS = {"low": {"detail": "low"}, "high": {"detail": "high"}, "original": {"detail": "high"}}
+
+_OTHER_FORMATS = ("tool", "dynamic-tool", "mcp_call", "reasoning")
+"""Beginnings of the types of parts that the store would take for calls, results or the member
+`reasoning`."""
+
+
+def parse_message(message: dict[str, Any]) -> ParsedMessage:
+    """The role and the canonical parts of a message. Its nulls mean "not given"."""
+    given = message.get("role", "")
+    role = ASSISTANT if given is None else require_text(given, "role")
+    role = ASSISTANT if _once(role) == ASSISTANT else role
+    if role in ("tool", "function"):
+        return "tool", [_tool_result(message, role)]
+    content = message.get("content")
+    parts = _reasoning_parts(message) + _content_parts(content)
+    if refusal := string_or_empty(message.get("refusal")):
+        parts.append({"type": "text", "text": refusal, "refusal": True})
+    audio = message.get("audio")
+    if isinstance(audio, dict) and any(audio.values()):
+        parts.append({**audio, "type": "audio"})
+    calls = message.get("tool_calls")
+    if calls is not None:
+        for position, call in enumerate(objects(calls, "tool_calls")):
+            parts.append(_tool_call(call, f"tool_calls[{position}]"))
+    function = message.get("function_call")
+    if isinstance(function, dict) and any(function.values()):  # Some servers give a blank one.
+        called = {"id": function.get("name"), "function": function}
+        parts.append(_tool_call(called, "function_call"))
+    if parts:
+        return role, parts
+    if content is None and role != "assistant":
+        raise FormatError("The message has no content: give content, tool_calls or parts.")
+    return role, [{"type": "text", "text": ""}]
+
+
+def _once(text: str) -> str:
+    """A text without its repetitions. The stream helper of openai 3.75 joins all strings of the
+    chunks, also those that each chunk has whole."""
+    return text[: (text + text).find(text, 1)] if text else text
+
+
+def _reasoning_parts(message: dict[str, Any]) -> list[Part]:
+    """One part for all members with reasoning, so that compaction takes them together."""
+    texts = [string_or_empty(message.get(field)) for field in _REASONING_FIELDS]
+    text = texts[0] or texts[1]
+    details = message.get("reasoning_details")
+    if not details or not isinstance(details, list):
+        return [{"type": "reasoning", "text": text}] if text else []
+    found = (each.get("text") or each.get("summary") for each in map(object_or_empty, details))
+    text = text or "\n\n".join(filter(None, map(string_or_empty, found)))
+    return [{"type": "reasoning", "text": text, "reasoning_details": details}]
+
+
+def _content_parts(content: Any) -> list[Part]:
+    if content is None or content == "":
+        return []
+    if isinstance(content, str):
+        return [{"type": "text", "text": content}]
+    if not isinstance(content, list):
+        raise FormatError("content must be a string or a list of parts.", "content")
+    return [
+        _content_part(part, f"content[{position}]")
+        for position, part in enumerate(objects(content, "content"))
+    ]
+
+
+def _content_part(part: Part, field: str) -> Part:
+    part_type = part.get("type")
+    if not isinstance(part_type, str) or not part_type or part_type.startswith(_OTHER_FORMATS):
+        raise FormatError(
+            f"{field}.type must name a kind of content, such as text or image_url. Calls go into"
+            " tool_calls, and results into messages with the role tool.",
+            f"{field}.type",
+        )
+    value = part.get(part_type)
+    if part_type in ("text", "refusal"):
+        if not isinstance(value, str):
+            raise FormatError(f"{field}.{part_type} must be a string.", f"{field}.{part_type}")
+        return (
+            {**part, "type": "text", "text": value, "refusal": True}
+            if part_type == "refusal"
+            else part
+        )
+    is_mistrals = part_type in ("image_url", "input_audio") and isinstance(value, str)
+    if part_type in _CONTENT_TYPES and not isinstance(value, dict) and not is_mistrals:
+        raise FormatError(f"{field}.{part_type} must be an object.", f"{field}.{part_type}")
+    return part
+
+
+def _tool_result(message: dict[str, Any], role: str) -> Part:
+    id_field = "tool_call_id" if role == "tool" else "name"
+    if not isinstance(message.get(id_field, 0), (str, type(None))):
+        raise FormatError(f"{id_field} must name the call that a {role} message answers.", id_field)
+    call_id = call_id_in(message, id_field, id_field)
+    content = message.get("content")
+    if content is None and role == "tool":
+        raise FormatError("content is required in a tool message.", "content")
+    output = content if isinstance(content, str) else _content_parts(content)
+    return {"type": "tool_result", "tool_call_id": call_id, "output": output}
+
+
+def _tool_call(call: dict[str, Any], field: str) -> Part:
+    kind = require_text(call.get("type") or "function", f"{field}.type")
+    if kind != "custom" and isinstance(call.get("function"), dict):
+        kind = "function"  # also Kimi's `builtin_function`
+    target = call.get(kind)
+    if not isinstance(target, dict):
+        raise FormatError(f"{field}.{kind} must be an object.", f"{field}.{kind}")
+    extra = {name: call[name] for name in call if name not in ("id", "index", kind, *_CALL_MEMBERS)}
+    part = {**extra, "type": "tool_call", "tool_call_id": call_id_in(call, "id", f"{field}.id")}
+    if kind not in ("function", "custom"):
+        return {**part, "name": string_or_empty(target.get("name")) or kind, "input": target}
+    part["name"] = require_text(target.get("name"), f"{field}.{kind}.name")
+    if kind == "custom":
+        return {**part, "input": target.get("input", ""), "custom": True}
+    return {**part, "input": arguments_value(target.get("arguments", ""))}
+
+
+def arguments_value(given: Any) -> Any:
+    """Arguments arrive as a string of JSON that a model wrote: an object if it is one, else the
+    string as it is."""
+    decoded = decoded_object(given) if isinstance(given, str) else None
+    return given if decoded is None else decoded
+
+
+def arguments_text(value: Any, style: str | None = None) -> str:
+    """A call's input as the string that OpenAI's formats want."""
+    if isinstance(value, str):
+        return value
+    if style and "spaced" in style:
+        return _spaced(value)
+    return compact({} if value is None else value)
+
+
+_spaced = json.JSONEncoder(ensure_ascii=False).encode
+
+
+# History: the same message again.
+
+
+def detect_style(message: dict[str, Any]) -> str | None:
+    """Words: `list` if a single text is in one, `spaced` if arguments have blanks, as Python writes
+    them. Then the members with reasoning, unless that is `reasoning_content` alone."""
+    content = message.get("content")
+    is_list = isinstance(content, list) and len(content) == 1 and message.get("role") != "tool"
+    calls = message.get("tool_calls") or ()
+    calls = calls if isinstance(calls, list) else ()
+    texts = (
+        object_or_empty(object_or_empty(call).get("function")).get("arguments") for call in calls
+    )
+    is_spaced = any(arguments_style(text) for text in texts)
+    fields = [field for field in (*_REASONING_FIELDS, "reasoning_details") if message.get(field)]
+    fields = [] if fields == ["reasoning_content"] else fields
+    return " ".join(["list"] * is_list + ["spaced"] * is_spaced + fields) or None
+
+
+def arguments_style(arguments: Any) -> str | None:
+    return "spaced" if isinstance(arguments, str) and '": ' in arguments else None
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The message that such parts usually came from."""
+    role, parts = message["role"], message["parts"]
+    if role == "tool" and len(parts) == 1 and parts[0]["type"] == "tool_result":
+        part = parts[0]
+        return {"role": role, "tool_call_id": part["tool_call_id"], "content": part["output"]}
+    content = [part for part in parts if _is_content(part, role)]
+    words = (style or "").split()
+    in_list = "list" in words
+    answer: dict[str, Any] = {"role": role, "content": content or None}
+    if len(content) == 1 and content[0]["type"] == "text" and not in_list:
+        answer["content"] = content[0]["text"]
+    calls = [_call_again(part, style) for part in parts if part["type"] == "tool_call"]
+    if calls:
+        answer["tool_calls"] = calls
+    for part in parts:
+        if part["type"] == "reasoning":
+            fields = [word for word in words if word.startswith("reasoning")]
+            for field in fields or ["reasoning_content"]:
+                answer[field] = part.get(field, part["text"])
+    return answer
+
+
+def _is_content(part: Part, role: str) -> bool:
+    kind = part["type"]
+    return kind not in ("reasoning", "tool_call") and not (kind == "audio" and role == ASSISTANT)
+
+
+def _call_again(part: Part, style: str | None) -> dict[str, Any]:
+    extra = {name: part[name] for name in part if name not in _CALL_MEMBERS}
+    if part.get("custom"):
+        target = {"name": part["name"], "input": part["input"]}
+        return {"id": part["tool_call_id"], "type": "custom", "custom": target, **extra}
+    target = {"name": part["name"], "arguments": arguments_text(part["input"], style)}
+    return {"id": part["tool_call_id"], "type": "function", "function": target, **extra}
+
+
+_CALL_MEMBERS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
+
+
+# Windows: what the provider takes.
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"messages": […]}`, for `chat.completions.create`."""
+    messages: list[dict[str, Any]] = []
+    for turn in arranged.turns:
+        if turn.speaker == ASSISTANT:
+            messages += _assistant(turn, rules, omitted)
+        else:
+            message = _said(turn, rules, omitted)
+            if message is not None:
+                messages.append(message)
+    return {"messages": messages}
+
+
+def _said(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+    """A user's or a system message, None if nothing of it can be sent."""
+    role, pieces = turn.speaker, turn.pieces
+    if role == SYSTEM and turn.message["role"] == "developer":
+        if rules.is_openai:
+            role = "developer"
+        else:
+            omitted.add_message(turn.message, "sent as a system message")
+    members = _own_members(pieces, rules, omitted)
+    is_list = _stays_a_list(pieces, rules, omitted)
+    if len(pieces) == 1 and pieces[0].kind == TEXT and not is_list:
+        return {"role": role, "content": pieces[0].text, **members}
+    content = [made for piece in pieces if (made := _sent(piece, role, rules, omitted)) is not None]
+    if not content and role == USER:
+        return {"role": role, "content": left_out(pieces), **members}
+    return {"role": role, "content": content, **members} if content else None
+
+
+def _stays_a_list(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions) -> bool:
+    """Whether the pieces came as a list of content, and go back so. Some chat templates print
+    nothing of a list of plain texts."""
+    content = (sole_original(pieces) or {}).get("content")
+    if not isinstance(content, list):
+        return False
+    if rules.alternates and content and all(part.keys() == {"type", "text"} for part in content):
+        omitted.add_message(pieces[0].message, "a list of text sent as a string")
+        return False
+    return True
+
+
+def _own_members(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """The members of the pieces' originals beside role, content, reasoning and calls."""
+    members: dict[str, Any] = {}
+    for piece in pieces:
+        if piece.by_other_model and (name := unknown_members(piece.message).get("name")):
+            members["name"] = name
+        if piece.original is not None and not _WRITTEN.issuperset(piece.original):
+            members |= request_members(piece.original, *_WRITTEN, *_OF_ANSWERS)
+            lost = [
+                name
+                for name in _OF_ANSWERS
+                if name in piece.original and _has_value(piece.original[name])
+            ]
+            if lost:
+                omitted.add_message(piece.message, f"fields of answers only: {', '.join(lost)}")
+        if "name" in members and piece.kind != RESULT and rules.model.startswith(MISTRAL_MODELS):
+            del members["name"]
+            omitted.add_message(piece.message, "the model takes no name of a speaker")
+    return members
+
+
+_WRITTEN = frozenset(
+    {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
+)
+_OF_ANSWERS = ("annotations", "executed_tools", "refusal", "audio", "function_call")
+"""Members that requests refuse, or soon refuse. The last three are sent as text and as a call."""
+
+
+def _has_value(value: Any) -> bool:
+    return any(value.values()) if isinstance(value, dict) else bool(value)
+
+
+def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Part | None:
+    is_refused = piece.media and piece.part["type"] == "file" and not rules.files
+    if isinstance(piece.part.get("input_audio"), str) and not _may_be_mistral(rules):
+        omitted.add(piece, "sound in Mistral's shape sent in OpenAI's")
+    if omitted.is_as_it_came(piece) and not is_refused:
+        return _own_part(piece.part)
+    if piece.kind in (TEXT, REASONING):
+        return {"type": "text", "text": piece.text}
+    if role == USER and piece.media and piece.media.kind == "file" and not rules.files:
+        named = {"document_name": piece.media.name} if piece.media.name else {}
+        return {"type": "document_url", "document_url": piece.media.data_url, **named}
+    made = _media_part(piece) if role == USER else None
+    if made is None:
+        omitted.add(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")
+    return made
+
+
+def _own_part(part: Part) -> Part:
+    if part["type"] == "text" and part.get("refusal") is True:
+        rest = {name: value for name, value in part.items() if name != "text"}
+        return {**rest, "type": "refusal", "refusal": part["text"]}
+    return part if part["type"] == "text" and len(part) == 2 else without_nulls(part)
+
+
+def _media_part(piece: Piece) -> Part | None:
+    """Media in a user's message, None where OpenAI takes none such."""
+    part, media = piece.part, piece.media
+    if media is None:
+        return None
+    if part["type"] in _CONTENT_TYPES and isinstance(part.get(part["type"]), dict):
+        return {"type": part["type"], part["type"]: part[part["type"]]}
+    if media.kind == "image" and media.data_url:
+        detail = _DETAILS.get(read_claims(part, 0).detail, {})  # The image was counted with it.
+        return {"type": "image_url", "image_url": {"url": media.data_url, **detail}}
+    if media.kind == "audio" and media.data:
+        form = "mp3" if media.mime in ("audio/mpeg", "audio/mp3") else "wav"
+        return {"type": "input_audio", "input_audio": {"data": media.data, "format": form}}
+    if media.kind != "file" or not (media.data or media.file_id):
+        return None
+    if media.file_id:
+        return {"type": "file", "file": {"file_id": media.file_id}}
+    return {"type": "file", "file": {"filename": media.name or "file", "file_data": media.data_url}}
+
+
+def _assistant(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
+    """The model's messages, the results of its calls, and what results cannot hold."""
+    messages = []
+    for pieces in _by_message(turn.pieces):
+        if answer := _answer(pieces, rules, omitted):
+            messages.append(answer)
+    return messages + _results(turn, rules, omitted) if turn.calls else messages
+
+
+def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
+    """The pieces of each message to write. Messages that came apart stay apart, up to the first
+    with a call: results follow one message."""
+    if len(pieces) < 2:
+        return [pieces] if pieces else []
+    groups: list[list[Piece]] = []
+    for _, run in groupby(pieces, lambda piece: id(piece.message)):
+        group, last = list(run), groups[-1] if groups else []
+        is_apart = group[0].original is not None and last and last[0].original is not None
+        if not last or (
+            is_apart and last[-1].kind == TEXT and not any(each.kind == CALL for each in last)
+        ):
+            groups.append(group)
+        else:
+            last += group
+    return groups
+
+
+def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+    """One message of the model, None if nothing of it can be sent."""
+    omitted.add_joined(pieces)
+    original = sole_original(pieces)
+    is_list = _stays_a_list(pieces, rules, omitted)
+    said: list[Piece] = []
+    reasoning: list[Piece] = []
+    calls: list[dict[str, Any]] = []
+    for piece in pieces:
+        is_listed = is_list and _is_content(piece.part, ASSISTANT) and not piece.is_refused
+        if is_listed and isinstance(piece.part.get("thinking"), list):
+            is_listed = _may_be_mistral(rules)
+        if piece.kind == CALL:
+            sent = _call_sent(piece, rules, omitted)
+            calls.append(sent | _signature_member(piece, not calls, rules, omitted))
+        elif piece.kind == TEXT or (is_listed and omitted.is_as_it_came(piece)):
+            said.append(piece)
+        elif piece.kind == REASONING:
+            reasoning.append(piece)
+        else:
+            omitted.add(piece, "a model's message of OpenAI's holds text and calls only")
+    if not said and not calls and not (reasoning and rules.is_history):
+        for piece in reasoning:
+            omitted.add(piece, "reasoning that led to nothing")
+        return None
+    message: dict[str, Any] = {"role": ASSISTANT, "content": None}
+    if said and is_list:
+        message["content"] = [_sent(piece, ASSISTANT, rules, omitted) for piece in said]
+    elif said:
+        message["content"] = "\n\n".join([piece.text for piece in said])
+    elif original is not None and "content" not in original:
+        del message["content"]
+    elif original is not None and not original["content"]:
+        message["content"] = original["content"]
+    message |= _reasoning_members(pieces, reasoning, rules, omitted)
+    message |= _own_members(pieces, rules, omitted)
+    return {**message, "tool_calls": calls} if calls else message
+
+
+def _may_be_mistral(rules: ModelRules) -> bool:
+    return not rules.model or rules.may_be_hosted or rules.model.startswith(MISTRAL_MODELS)
+
+
+def _reasoning_members(
+    pieces: list[Piece], reasoning: list[Piece], rules: ModelRules, omitted: Omissions
+) -> dict[str, Any]:
+    """The reasoning of a message: under the names that it came with if the model is its writer,
+    else as the model takes that of others."""
+    original = sole_original(pieces) or {}
+    own = {}
+    for name in _REASONING_FIELDS:
+        if original.get(name) is not None:
+            own[name] = original[name]
+    if not (own or reasoning or rules.reasoned_calls):
+        return {}
+    if details := original.get("reasoning_details"):
+        own["reasoning_details"] = _details(details, pieces[0], omitted)
+    never_writes = rules.model.startswith(_WITHOUT_REASONING) and not rules.reasoning_field
+    is_writer = details or "model" in pieces[0].message["metadata"] or not never_writes
+    is_whole = bool(reasoning) == any(own.values()) and not any(map(omitted.has, reasoning))
+    is_read = rules.reasoning_field != "reasoning" or "reasoning" in own  # Ollama reads no other.
+    if own and is_writer and is_whole and is_read:
+        return own
+    text = "\n\n".join(piece.text for piece in reasoning)
+    for piece in reasoning:
+        if not rules.reasoning_field or not text:
+            omitted.add(piece, "reasoning that the model does not take")
+        elif piece.signature or piece.is_refused or "reasoning_details" in piece.part:
+            omitted.add(piece, "reasoning sent without its signature")
+        elif piece.original is not None and own.keys() != {rules.reasoning_field}:
+            omitted.add(piece, f"reasoning sent as {rules.reasoning_field}")
+    if not rules.reasoning_field:
+        return {}
+    if not text and rules.reasoned_calls and any(piece.kind == CALL for piece in pieces):
+        # A call without it is refused (DeepSeek, Kimi), also if another model made the call.
+        omitted.add_message(pieces[-1].message, f"a blank {rules.reasoning_field} added")
+        text = " "
+    return {rules.reasoning_field: text} if text else {}
+
+
+_WITHOUT_REASONING = ("gpt", "chatgpt", "o1", "o3", "o4", "mistral", "magistral", "ministral")
+"""Models whose makers' APIs neither give nor take these members."""
+
+
+def _details(details: Any, piece: Piece, omitted: Omissions) -> Any:
+    """OpenRouter's `reasoning_details` as it sent them, also if a stream helper joined them."""
+    if not isinstance(details, list):
+        return details
+    mended = [
+        {name: _whole(name, value) for name, value in each.items()}
+        if isinstance(each, dict)
+        else each
+        for each in details
+    ]
+    if mended != details:
+        omitted.add_message(piece.message, "repetitions of a stream helper removed", piece.position)
+    return mended
+
+
+def _whole(name: str, value: Any) -> Any:
+    is_name = name in ("id", "format") and isinstance(value, str)
+    return _once(value) if is_name and len(_once(value)) > 2 else value  # The id `11` is no `1`.
+
+
+def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    is_custom = call.part.get("custom") is True
+    if (
+        omitted.is_as_it_came(call)
+        and (rules.is_openai or not is_custom)
+        and (own := _own_call(call))
+    ):
+        # It is from the stream. Some other providers also have it in their requests.
+        if own.pop("index", None) is not None and not rules.is_openai:
+            omitted.add_message(call.message, "the index of calls left out")
+        function = own.get("function")
+        if isinstance(function, dict) and not isinstance(function.get("arguments"), str):
+            omitted.add_message(call.message, "arguments sent as a string of JSON", call.position)
+            own["function"] = {**function, "arguments": arguments_text(call.value)}
+        return own
+    if rules.is_openai and is_custom and isinstance(call.value, str):
+        target = {"name": call.name, "input": call.value}
+        return {"id": call.call_id, "type": "custom", "custom": target}
+    if is_custom:
+        omitted.add(call, "a custom call sent as that of a function")
+    value = {"input": call.value} if is_custom else call.value
+    target = {"name": call.name, "arguments": arguments_text(value)}
+    return {"id": call.call_id, "type": "function", "function": target}
+
+
+def _signature_member(
+    call: Piece, is_first: bool, rules: ModelRules, omitted: Omissions
+) -> dict[str, Any]:
+    """Gemini's signature for a call that does not have it in a place of this format."""
+    original = call.original or {}
+    if original and (original.get("reasoning_details") or call.part.keys() - _CALL_MEMBERS):
+        return {}
+    value = call.signature.value if call.signature and call.signature.provider == "google" else ""
+    if value and not rules.model.startswith("gemini"):
+        if not rules.is_history:
+            omitted.add_message(call.message, SIGNATURE_LOST, call.position)
+        return {}
+    if not value and is_first and rules.signed_calls:
+        omitted.add_message(call.message, "a stand-in signature added", call.position)
+        value = SKIPPED_SIGNATURE
+    return {"extra_content": {"google": {"thought_signature": value}}} if value else {}
+
+
+def _own_call(call: Piece) -> dict[str, Any] | None:
+    """A call as it came, with the id and name that it has now. None for a `function_call`."""
+    before = call.message["parts"][: call.position]
+    index = [part["type"] for part in before].count("tool_call")
+    calls = object_or_empty(call.original).get("tool_calls") or ()
+    if index >= len(calls):
+        return None
+    own = {name: value for name, value in calls[index].items() if value is not None}
+    own |= {"id": call.call_id, "type": own.get("type") or "function"}
+    for kind in ("function", "custom"):
+        if isinstance(target := own.get(kind), dict) and target.get("name"):
+            kept = {name: target[name] for name in target if name not in RESPONSE_MEMBERS}
+            own[kind] = {**kept, "name": call.name}
+    return own
+
+
+def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
+    calls = turn.calls
+    results = [result for call in calls for result in call.results]
+    if any(map(is_not, results, turn.results)):
+        # Chat templates print results without ids, so there the order pairs them with the calls.
+        if rules.is_openai and all(result.original is not None for result in results):
+            results = turn.results
+        else:
+            for result in results:
+                omitted.add_message(result.message, "sent in the order of the calls")
+    messages: list[dict[str, Any]] = []
+    behind: list[Part] = []
+    for result in results:
+        text, media = text_and_media(result)
+        message: dict[str, Any] = {"role": "tool", "tool_call_id": result.call_id, "content": text}
+        original = result.original or {}
+        if original.get("role") == "function":
+            omitted.add_message(result.message, "sent as a tool message")
+        elif original:
+            message |= _own_members([result], rules, omitted)
+            is_own = not media and original.get("content") and not omitted.has(result)
+            if is_own and _stays_a_list([result], rules, omitted):
+                message["content"] = original["content"]
+        messages.append(message)
+        for piece in media:
+            made = _media_part(piece)
+            if made is None:
+                omitted.add(result, f"OpenAI takes no {piece.part['type']} of this kind")
+            else:
+                omitted.add(result, "media of a result sent in a user's message")
+                behind.append(made)
+    if behind and all(call.results for call in calls):
+        text_part = {"type": "text", "text": MEDIA_TEXT}
+        messages.append({"role": "user", "content": [text_part, *behind]})
+    return messages

@@ -1,0 +1,516 @@
+"""The items of OpenAI's Responses API.
+
+Shapes: types of openai 3.72.0 (`types/responses/response_input_item_param.py`). An item is a
+message of its own in the store. Items that call a tool, and their outputs, become calls and results
+whatever the tool is; the others are kept as they are.
+"""
+
+from itertools import groupby, pairwise
+from typing import Any, NamedTuple
+
+from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.dialects.openai import arguments_style, arguments_text, arguments_value
+from context_windows.formats.turns import (
+    ASSISTANT,
+    SYSTEM,
+    USER,
+    Arrangement,
+    Omissions,
+    Seam,
+    Turn,
+    has_foreign_media,
+    left_out,
+    sole_original,
+    without_nulls,
+)
+from context_windows.messages.media import SPEECH_TYPES, read_claims
+from context_windows.messages.outputs import contents
+from context_windows.messages.parts import (
+    CALL,
+    MEDIA,
+    PROGRAM,
+    PROGRAM_OUTPUT,
+    REASONING,
+    TEXT,
+    Piece,
+    is_placeholder,
+)
+from context_windows.messages.shapes import (
+    FormatError,
+    Message,
+    ParsedMessage,
+    Part,
+    call_id_in,
+    object_or_empty,
+    objects,
+    require_text,
+)
+
+REALTIME_ITEM = "realtime.item"
+"""The `object` of the Realtime API's items, which have the same shape."""
+
+_BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}
+_CALL_IDS = {
+    "local_shell_call_output": "id",
+    "mcp_approval_request": "id",
+    "mcp_approval_response": "approval_request_id",
+}
+"""Where the id of a call stands if not in `call_id`."""
+_INPUT_MEDIA = ("input_image", "input_file")
+_OF_THE_APP = ("function_call", "custom_tool_call")
+_ADMINISTRATION = frozenset(
+    {"type", "id", "call_id", "status", "caller", "created_by", "metadata", "fingerprint"}
+)
+
+
+def parse_message(item: dict[str, Any]) -> ParsedMessage:
+    """The role and the parts of an item."""
+    kind = require_text(item.get("type") or "message", "type")
+    if kind == "message":
+        return require_text(item.get("role"), "role"), _content_parts(item.get("content"))
+    id_member = _CALL_IDS.get(kind, "call_id")
+    # Tools that OpenAI runs itself have no id of a call.
+    has_id = bool(item.get(id_member)) or (id_member in item and kind.startswith(_OF_THE_APP))
+    has_id = has_id and item.get("execution") != "server"
+    if kind == PROGRAM and has_id:
+        return ASSISTANT, [{**_call(item, kind, id_member), "providerExecuted": True}]
+    if kind == PROGRAM_OUTPUT and has_id:
+        return "tool", [{**_result(item, kind, id_member), "providerExecuted": True}]
+    if kind.endswith(("_output", "_response")) and has_id:
+        return "tool", [_result(item, kind, id_member)]
+    if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
+        return ASSISTANT, [_call(item, kind, id_member)]
+    role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
+    return role, [{name: item[name] for name in item if name != "metadata"}]
+
+
+def _content_parts(content: Any) -> list[Part]:
+    if isinstance(content, str):
+        return [{"type": "text", "text": content}]
+    parts = []
+    for position, block in enumerate(objects(content, "content")):
+        kind = require_text(block.get("type"), f"content[{position}].type")
+        member = _BLOCKS.get(kind)
+        if member is None:
+            parts.append(block)
+        elif not isinstance(block.get(member), str):
+            raise FormatError(
+                f"content[{position}].{member} must be a string.", f"content[{position}].{member}"
+            )
+        elif member == "refusal":
+            parts.append({"type": "text", "text": block["refusal"], "refusal": True})
+        else:
+            parts.append({**block, "type": "text"})
+    return parts
+
+
+def _call(item: dict[str, Any], kind: str, id_member: str) -> Part:
+    part: Part = {"type": "tool_call", "tool_call_id": call_id_in(item, id_member, id_member)}
+    if kind == "function_call":
+        name = require_text(item.get("name"), "name")
+        return {**part, "name": name, "input": arguments_value(item.get("arguments"))}
+    if kind == "custom_tool_call":
+        name = require_text(item.get("name"), "name")
+        return {**part, "name": name, "input": item.get("input"), "custom": True}
+    value = {name: item[name] for name in item if name not in _ADMINISTRATION}
+    return {**part, "name": kind.removesuffix("_call"), "input": value, "item": kind}
+
+
+def _result(item: dict[str, Any], kind: str, id_member: str) -> Part:
+    call_id = call_id_in(item, id_member, id_member)
+    value = item.get("output")
+    if "output" not in item:
+        value = {name: item[name] for name in item if name not in (*_ADMINISTRATION, id_member)}
+    part = {"type": "tool_result", "tool_call_id": call_id, "output": value}
+    return part if kind == "function_call_output" else {**part, "item": kind}
+
+
+def detect_style(item: dict[str, Any]) -> str | None:
+    """Whether content is a list, how arguments are written, or that the item is kept whole."""
+    if "role" in item and (item.get("type") or "message") != "message":
+        return "item"
+    return (
+        "list" if isinstance(item.get("content"), list) else arguments_style(item.get("arguments"))
+    )
+
+
+def build_message(message: Message, style: str | None) -> dict[str, Any]:
+    """The item that such parts usually came from."""
+    role, parts = message["role"], message["parts"]
+    first = parts[0] if len(parts) == 1 else {"type": ""}
+    if first["type"] == "tool_call":
+        return _call_item(first, first["tool_call_id"], first["input"], style)
+    if first["type"] == "tool_result":
+        return _result_item(first, first["tool_call_id"], first["output"])
+    is_kept = role == ASSISTANT and first["type"] not in ("", "text", *_INPUT_MEDIA, *SPEECH_TYPES)
+    if style == "item" or is_kept:
+        return dict(first)
+    if style != "list" and first.keys() == {"type", "text"}:
+        return {"role": role, "content": first["text"]}
+    return {"role": role, "content": [_block(part, role) for part in parts]}
+
+
+def _block(part: Part, role: str) -> Part:
+    if part["type"] != "text":
+        return part
+    if part.get("refusal") is True:
+        return {"type": "refusal", "refusal": part["text"]}
+    return {**part, "type": "output_text" if role == ASSISTANT else "input_text"}
+
+
+def _call_item(part: Part, call_id: str, value: Any, style: str | None = None) -> dict[str, Any]:
+    kind = part.get("item")
+    if kind is not None:
+        return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **value}
+    item = {"call_id": call_id, "name": part["name"]}
+    if part.get("custom"):
+        return {"type": "custom_tool_call", **item, "input": value}
+    return {"type": "function_call", **item, "arguments": arguments_text(value, style)}
+
+
+def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
+    kind = part.get("item") or "function_call_output"
+    # An output that is an object has a type, and the members of an item without `output` have none.
+    has_members = isinstance(value, dict) and "type" not in value
+    payload = value if has_members else {"output": value}
+    return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **payload}
+
+
+def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+    """`{"input": […]}`, for `responses.create`."""
+    items: list[dict[str, Any]] = []
+    answers = _Answers(arranged, omitted)
+    for turn in arranged.turns:
+        if turn.speaker == ASSISTANT:
+            items += answers.write_items(turn)
+        else:
+            answers.end_response()
+            items += _said(turn, omitted)
+    answers.move(arranged.seam)
+    return {"input": items}
+
+
+class _Before(NamedTuple):
+    """What stands before a seam. `Seam.names` has the ids of its reasoning and programs."""
+
+    newest_seq: int = 0
+    """Of the results and others' messages of which something is sent."""
+    last_response_seq: int = 0
+    """Of the model's message that stands last."""
+    has_reasoning: bool = False
+    lost_reasoning: bool = False
+
+
+def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
+    role = turn.speaker
+    if role == SYSTEM and turn.message["role"] == "developer":
+        role = "developer"
+    original = sole_original(turn.pieces) or {}
+    item = {**_request_item(original), "role": role} if len(original) > 2 else {"role": role}
+    if original and "content" not in original:
+        return [item]
+    is_list = isinstance(original.get("content"), list)
+    if len(turn.pieces) == 1 and turn.pieces[0].kind == TEXT and not is_list:
+        return [{**item, "content": turn.pieces[0].text}]
+    content = [made for piece in turn.pieces if (made := _input_block(piece, omitted))]
+    if not content and role == USER:
+        return [{**item, "content": left_out(turn.pieces)}]
+    return [{**item, "content": content}] if content else []
+
+
+def _own_block(piece: Piece, omitted: Omissions) -> Part | None:
+    """The block of a message's content as it came, None if the piece has none."""
+    if not omitted.is_as_it_came(piece):
+        return None
+    blocks = object_or_empty(piece.original).get("content")
+    if not isinstance(blocks, list) or piece.position >= len(blocks):
+        return None
+    return without_nulls({**blocks[piece.position], "parsed": None})
+
+
+def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
+    if own := _own_block(piece, omitted):
+        return own
+    if piece.kind == TEXT:
+        if piece.original is not None and "transcript" in piece.part:
+            omitted.add(piece, "sound sent as its transcript")
+        return {"type": "input_text", "text": piece.text}
+    media = piece.media
+    if media and media.kind == "image":
+        detail = read_claims(piece.part, 0).detail or "auto"
+        where = {"file_id": media.file_id} if media.file_id else {"image_url": media.data_url}
+        return {"type": "input_image", "detail": detail, **where}
+    if media and media.kind == "file":
+        if media.file_id:
+            return {"type": "input_file", "file_id": media.file_id}
+        if media.url:
+            return {"type": "input_file", "file_url": media.url}
+        return {
+            "type": "input_file",
+            "filename": media.name or "file",
+            "file_data": media.data_url,
+        }
+    omitted.add(piece, f"OpenAI's responses take no {piece.part['type']} of this kind")
+    return None
+
+
+class _Answers:
+    """Writes the items of a model's turns.
+
+    A reasoning item is refused without the item that followed it, and an item that names itself by
+    `id` without the reasoning before it. So an id is left out if reasoning may be missing before
+    it.
+    """
+
+    def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
+        before = _Before(*arranged.seam.of_dialect or ())
+        newest, last, self._has_reasoning, self._lost_reasoning = before
+        self._omitted = omitted
+        answers: list[int] = [last]
+        others: set[int] = {0, newest}
+        for turn in arranged.turns:
+            seqs = (piece.message["seq"] or 0 for piece in turn.pieces)
+            (answers.extend if turn.speaker == ASSISTANT else others.update)(seqs)
+            others.update(piece.message["seq"] or 0 for piece in turn.results)
+        self._ends = max(others), answers[-1]
+        self._cut_off = {
+            seq
+            for previous, seq in pairwise(answers)
+            if seq and previous not in (seq - 1, seq) and seq - 1 not in others
+        }
+        """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
+        result takes its call and that call's reasoning away from the other calls."""
+        self._earlier_ids = arranged.seam.names
+        self._ids: set[str] = set()
+
+    def move(self, seam: Seam) -> None:
+        seam.names = self._earlier_ids.plus(self._ids)
+        seam.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
+
+    def _is_sent(self, name: object) -> bool:
+        """Whether reasoning with this id, or a program with this call id, is in the request."""
+        return str(name) in self._ids or self._earlier_ids.count(str(name)) > 0
+
+    def end_response(self) -> None:
+        """What follows has no reasoning so far. A response may be several turns: a text and calls
+        are items of their own."""
+        self._has_reasoning = self._lost_reasoning = False
+
+    def write_items(self, turn: Turn) -> list[dict[str, Any]]:
+        if not turn.pieces:
+            return [
+                _output(result, call, False, self._omitted)
+                for call in turn.calls
+                for result in call.results
+            ]
+        items: list[dict[str, Any]] = []
+        outputs: dict[int, dict[str, Any]] = {}
+        for _, run in groupby(turn.pieces, lambda piece: id(piece.message)):
+            pieces = list(run)
+            if pieces[0].message["seq"] in self._cut_off:
+                # The message that is missing here may have been the reasoning.
+                self._has_reasoning, self._lost_reasoning = False, True
+            if "content" in (pieces[0].original or ()) and pieces[0].kind != REASONING:
+                items += self._own_message(pieces)
+                continue
+            for is_text, same in groupby(pieces, lambda piece: piece.kind == TEXT):
+                if is_text:
+                    text = "\n\n".join(piece.text for piece in same)
+                    items.append({"type": "message", "role": ASSISTANT, "content": text})
+                else:
+                    items += filter(None, (self._item(piece, outputs) for piece in same))
+        while items and items[-1].get("type") == "reasoning":
+            self._omitted.add(turn.pieces[-1], "reasoning that led to nothing")
+            items.pop()
+        if outputs:
+            self.end_response()
+        return items + [outputs[id(result)] for result in turn.results if id(result) in outputs]
+
+    def _item(self, piece: Piece, outputs: dict[int, dict[str, Any]]) -> dict[str, Any] | None:
+        """The item of a piece that is no text. Adds those of its results to `outputs`."""
+        if piece.kind == CALL and not self._is_whole(piece):
+            is_native = not self._lost_reasoning and _is_native(piece)
+            for result in piece.results:
+                output = _output(result, piece, is_native, self._omitted)
+                outputs[id(result)] = self._with_caller(result, output)
+            return self._with_caller(piece, _native_call(piece) if is_native else self._call(piece))
+        item = self._reasoning(piece) if piece.kind == REASONING else self._own(piece)
+        if isinstance(item, str):
+            self._omitted.add(piece, item)
+            return None
+        return item
+
+    def _own_message(self, pieces: list[Piece]) -> list[dict[str, Any]]:
+        original = object_or_empty(pieces[0].original)
+        if (original.get("type") or "message") != "message":
+            return [item for piece in pieces if (item := self._item(piece, {}))]
+        item = self._with_id(pieces[0], _request_item(original))
+        is_list = isinstance(original["content"], list)
+        had_id = original.get("id") or "shortened" in pieces[0].message  # A cut removes it.
+        if is_list and ("id" in item or not had_id):
+            blocks = [_own_block(piece, self._omitted) for piece in pieces]
+            if None not in blocks:
+                return [{**item, "content": blocks}]
+        # A message without its id may only have a string as its content.
+        if is_list:
+            self._omitted.add_message(pieces[0].message, "a list of text sent as a string")
+        for piece in pieces:
+            if piece.kind != TEXT:
+                self._omitted.add(piece, f"a model's text cannot hold {piece.part['type']}")
+        text = "\n\n".join(piece.text for piece in pieces if piece.kind == TEXT)
+        rest = {name: item[name] for name in item if name not in ("id", "status")}
+        return [{**rest, "content": text}] if any(piece.kind == TEXT for piece in pieces) else []
+
+    def _call(self, call: Piece) -> dict[str, Any]:
+        made = _call_item({**call.part, "name": call.name, "item": None}, call.call_id, call.value)
+        if call.original is None:
+            return made
+        if call.original.get("type") != made["type"]:
+            self._omitted.add(call, "a call of OpenAI's own tool sent as that of a function")
+            return made
+        own = self._with_id(call, _request_item(call.original))
+        if self._omitted.has(call):
+            return own | made
+        return made | own | {"call_id": call.call_id, "name": call.name}
+
+    def _with_id(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
+        """The item, without its id if the reasoning that led to it is not sent."""
+        if "id" in item and (
+            self._lost_reasoning or (piece.by_other_model and not self._has_reasoning)
+        ):
+            self._omitted.add_message(piece.message, "id left out: its reasoning may be missing")
+            return {name: value for name, value in item.items() if name != "id"}
+        return item
+
+    def _with_caller(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
+        """A call or an output. It is the model's own if the program that made it is not sent."""
+        caller = object_or_empty(item.get("caller"))
+        if caller.get("type") != PROGRAM or self._is_sent(caller.get("caller_id")):
+            return item
+        self._omitted.add_message(piece.message, "caller left out: its program is not sent")
+        return {name: value for name, value in item.items() if name not in ("caller", "id")}
+
+    def _reasoning(self, piece: Piece) -> dict[str, Any] | str:
+        """The item of reasoning, or why there is none."""
+        item = reasoning_item(piece)
+        # Without its content it is a reference to what OpenAI has stored.
+        is_readable = not piece.is_refused and (item is not None or not piece.by_other_model)
+        if "shortened" in piece.message and item is None:
+            self._has_reasoning, self._lost_reasoning = False, True
+            return "reasoning that has lost its signature by being shortened"
+        if is_readable and self._omitted.is_as_it_came(piece):
+            item = _request_item(piece.part)
+        self._has_reasoning, self._lost_reasoning = item is not None, item is None
+        if item is None:
+            return "reasoning that only OpenAI has: ask for reasoning.encrypted_content"
+        item_id = str(item.get("id"))
+        if piece.original is None and self._is_sent(item_id):
+            return "reasoning that is there already"  # the AI SDK splits it into its summaries
+        self._ids.add(item_id)
+        return item
+
+    def _is_whole(self, call: Piece) -> bool:
+        """Whether a call has its result in its own item, which can go back."""
+        is_own = call.original is not None
+        return is_own and call.part["type"] == "mcp_call" and not self._lost_reasoning
+
+    def _own(self, piece: Piece) -> dict[str, Any] | str:
+        """An item that only OpenAI knows, or why it cannot go back."""
+        if piece.original is None or piece.kind == MEDIA:
+            return f"a model's items of OpenAI's cannot hold {piece.part['type']}"
+        kind, call_id = piece.part["type"], piece.part.get("call_id")
+        if kind == PROGRAM_OUTPUT:
+            if not self._is_sent(call_id):
+                return "the output of a program that is not sent"
+        elif self._lost_reasoning and "id" in piece.part and kind != "compaction":
+            return "an item of OpenAI's own whose reasoning is left out"
+        elif kind == PROGRAM:
+            self._ids.add(str(call_id))
+        return _request_item(piece.part)
+
+
+def reasoning_item(piece: Piece) -> dict[str, Any] | None:
+    """Reasoning that OpenAI can read again, None if it only has the id of it."""
+    part, signature = piece.part, piece.signature
+    if signature is None or signature.provider != "openai" or not signature.value:
+        # Open models give their reasoning in the clear, and OpenAI never does.
+        if not part.get("content") or "summary" not in part:
+            return None
+        return {name: part[name] for name in ("type", "id", "summary", "content") if name in part}
+    summary = part.get("summary")
+    if not isinstance(summary, list):
+        summary = [{"type": "summary_text", "text": piece.text}] if piece.text else []
+    return {
+        "type": "reasoning",
+        "id": signature.id,
+        "summary": summary,
+        "encrypted_content": signature.value,
+    }
+
+
+def _is_native(call: Piece) -> bool:
+    """Whether a call of one of OpenAI's own tools can go back as such: its outputs have shapes that
+    a marker or a placeholder does not have."""
+    if not call.part.get("item") or not isinstance(call.value, dict):
+        return False
+    return all(
+        result.part.get("item") and not is_placeholder(result.value) for result in call.results
+    )
+
+
+def _native_call(call: Piece) -> dict[str, Any]:
+    item = _call_item(call.part, call.call_id, call.value)
+    return _request_item({**object_or_empty(call.original), **item})
+
+
+_NULLABLE = {"caption", "code", "keys", "outputs", "param", "result", "thumbnail_url", "call_id"}
+"""Members that a request must have, be it as null."""
+_NOT_SENT = ("metadata", "created_by", "parsed_arguments", "object")
+
+
+def _request_item(item: dict[str, Any]) -> dict[str, Any]:
+    """An item as a request takes it."""
+    made = without_nulls({name: item[name] for name in item if name not in _NOT_SENT}, _NULLABLE)
+    if _has_id_of_app(made) or item.get("object") == REALTIME_ITEM:
+        made.pop("id", None)
+    return made
+
+
+def _has_id_of_app(item: dict[str, Any]) -> bool:
+    """Whether the item's id is for the store. OpenAI refuses ids that it has not made."""
+    item_id = item.get("id")
+    if not isinstance(item_id, str):
+        return False
+    if item_id.startswith("__fake_id__"):  # The Agents SDK has it for answers of other APIs.
+        return item.get("type") != "reasoning"
+    kind = item.get("type")
+    is_apps = kind in (None, "function_call_output", "custom_tool_call_output") or (
+        kind == "message" and item.get("role") != ASSISTANT
+    )
+    return is_apps and not item_id.startswith(("msg_", "fc_", "fco_", "ctc_", "ctco_"))
+
+
+def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> dict[str, Any]:
+    original = result.original or {}
+    if is_native:
+        return _request_item(
+            {**original, **_result_item(result.part, result.call_id, result.value)}
+        )
+    kind = "custom_tool_call_output" if call.part.get("custom") else "function_call_output"
+    own = _request_item(original) if original.get("type") == kind else {}
+    is_own = isinstance(own.get("output"), (str, list)) and omitted.is_as_it_came(result)
+    if is_own and not has_foreign_media(result, lambda item: item.get("type") in _INPUT_MEDIA):
+        if isinstance(own["output"], list):  # A note may stand in place of a file.
+            own["output"] = [
+                _block(each, USER)
+                if isinstance(each, dict) and each.keys() >= {"type", "text"}
+                else each
+                for each in own["output"]
+            ]
+        return {**own, "call_id": result.call_id}
+    if original:
+        omitted.add(result, "an output rewritten as that of a function")
+    value: Any = contents(result)
+    if not isinstance(value, str):
+        value = [made for piece in value if (made := _input_block(piece, omitted))]
+    return {**own, "type": kind, "call_id": result.call_id, "output": value}

@@ -1,0 +1,629 @@
+"""Gives a model only the files, arguments, citations and summaries of providers that it takes.
+
+    intake = Intake(target, None, omitted, measure, Repairs())
+    for message in messages:
+        intake.add(message)
+    arrange(intake.messages, target._replace(rewrites=intake.rewrites), seam, omitted)
+
+This step works on stored parts, so it holds for every format, and for files in a message and in a
+tool's result alike. A note stands in place of a file, and `omitted` has each change. A message
+depends only on those before it, with two exceptions. When a request has too many files, the oldest
+give way. Then half of the limit is freed, so that the beginning of the window changes rarely. And a
+file at a signed URL leaves with the first message that came after the URL had expired.
+"""
+
+from collections.abc import Callable, Sequence
+from copy import copy
+from functools import cached_property
+from math import inf
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_windows.formats.arrangement import MAKERS, Target
+from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.media_rules import Load, MediaRules, expiry_s, unix_s
+from context_windows.formats.repairs import Repairs
+from context_windows.formats.turns import ChangesWindow, Counts, Omissions, Seam, left_out
+from context_windows.messages.file_stubs import base64_chars
+from context_windows.messages.media import (
+    GENERATED_IMAGE,
+    Media,
+    document_text,
+    is_empty_file,
+    parse_media,
+    relabelled,
+    text_in,
+)
+from context_windows.messages.outputs import contents, may_hold_media
+from context_windows.messages.parts import (
+    CALL,
+    MEDIA,
+    OTHER,
+    RESULT,
+    TEXT,
+    Piece,
+    is_hosted,
+    output_field,
+    part_kind,
+    summary_provider,
+    text_piece,
+    to_pieces,
+)
+from context_windows.messages.rewrites import Rewrite, is_overtaken
+from context_windows.messages.shapes import (
+    Message,
+    Part,
+    object_or_empty,
+    source_format,
+    string_or_empty,
+)
+from context_windows.models.catalog import model_named
+
+Measure = Callable[[Media], int]
+"""The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown, or
+`UNREADABLE`."""
+
+
+ERROR_TEXT = "[the tool reported an error]"
+"""Stands in place of the flag, as Claude refuses an error that has more than text."""
+_ERROR_FLAGS = ("is_error", "isError", "status", "errorText")
+_WITH_ERROR_FILES = ("anthropic", "bedrock", "langchain")
+
+
+class _Place(NamedTuple):
+    """Where a part stands, or one item of its output."""
+
+    number: int
+    """Of the message in `Intake.messages`."""
+    piece: Piece
+    output: list[Piece] | None = None
+    """The items of the result, as they are sent by now."""
+    item: int = 0
+
+
+class Taken(NamedTuple):
+    """What the messages before a seam have brought."""
+
+    load: Load
+    citations: "Citations"
+    expires_s: float
+    """When the first of their signed URLs expires."""
+
+
+class Intake:
+    """The messages behind a seam so far, as the model takes them. `before` is None at the beginning
+    of a window. `repairs` moves behind the messages."""
+
+    def __init__(
+        self,
+        target: Target,
+        before: Taken | None,
+        omitted: Omissions,
+        measure: Measure,
+        repairs: Repairs,
+    ) -> None:
+        self._repairs = repairs
+        self.messages: list[Message] = []
+        self.rewrites = target.rewrites
+        """Those of the window, and one if files have given way."""
+        self._format = target.format
+        self._omitted = omitted
+        self._measure = measure
+        self._target = target
+        self._is_first = before is None
+        self._files: list[tuple[_Place, Load, float]] = []
+        """Each with the time at which its URL expires."""
+        self._expires_s = before.expires_s if before else inf
+        self._load = before.load if before else Load()
+        self._citations = (
+            copy(before.citations) if before else Citations(target.rewrites, target.format)
+        )
+
+    @cached_property
+    def _rules(self) -> MediaRules:
+        return MediaRules(self._target)
+
+    def taken(self) -> Taken:
+        """For the seam behind the messages. No more may be added."""
+        return Taken(self._load, self._citations, self._expires_s)
+
+    def add(self, message: Message) -> None:
+        index = len(self.messages)
+        self.messages.append(message)
+        if self._expires_s != inf and self._expires_s <= _time_s(message):
+            self._drop_expired(message)
+        self._citations.begin(message)
+        if _are_plain(message["parts"]):
+            return
+        if self._target.is_claude:
+            message = self.messages[index] = self._repaired(message)
+        for piece in to_pieces(message):
+            place = _Place(index, piece)
+            if piece.kind == CALL:
+                self._add_call(place)
+            elif piece.kind == RESULT:
+                self._add_result(place)
+            else:
+                self._add_content(place)
+        if self._files and self._rules.excess(self._load):
+            self._make_room(index)
+
+    def _repaired(self, message: Message) -> Message:
+        parts, is_anthropics = list(message["parts"]), self._format == "anthropic"
+        is_own = source_format(message) == "anthropic"
+        for position, part in enumerate(parts):
+            reasons: list[str] = []
+            is_whole = is_anthropics and (is_own or part["type"] != "text")
+            made = self._repairs.repaired(part, is_whole, reasons)
+            for why in reasons:
+                parts[position] = made or _text(f"[{part['type']} left out]")
+                self._omitted.add_message(message, why, position)
+        return {**message, "parts": parts}
+
+    def _add_call(self, place: _Place) -> None:
+        """Arguments are an object. Servers of open models parse those of every earlier call."""
+        call = place.piece
+        if call.part.get("custom") or is_hosted(call) or _is_object(call.value):
+            return
+        is_blank = isinstance(call.value, str) and not call.value.strip()
+        part = {**call.part, "input": {} if is_blank else input_object(call.value)}
+        self._replace(place, part, "arguments that are no object stand in one")
+
+    def _add_result(self, place: _Place) -> None:
+        result = place.piece
+        if is_hosted(result):
+            return
+        found = contents(result)
+        if not isinstance(found, str):
+            if result.is_error and self._target.is_claude and self._format in _WITH_ERROR_FILES:
+                found.insert(0, text_piece(ERROR_TEXT, result.message, result.position))
+                part = {name: result.part[name] for name in result.part if name not in _ERROR_FLAGS}
+                part |= {"state": "output-available"} if "state" in part else {}
+                part = self._with_output(part, [each.part for each in found])
+                self._replace(place, part, "an error with files sent as a result that says so")
+            for item, piece in enumerate(found):
+                if piece.media:
+                    self._add_file(place._replace(output=found, item=item), piece, piece.media)
+                elif piece.kind == OTHER:
+                    self._leave_out(place._replace(output=found, item=item), piece, _EMPTY)
+        self._citations.add_sources(self._part_at(place))
+
+    def _add_content(self, place: _Place) -> None:
+        piece = place.piece
+        media, part = piece.media, piece.part
+        if media is not None:
+            self._add_file(place, piece, media)
+        elif piece.kind == OTHER and (text := self._document_text(piece)):
+            self._send_as_text(place, text)
+        elif piece.kind == OTHER and is_empty_file(part):
+            self._leave_out(place, piece, _EMPTY)
+        elif piece.kind == OTHER and part_kind(part) == MEDIA and self._rules.is_lost(piece):
+            self._leave_out(place, piece, "a file that the model's provider cannot load")
+        elif part["type"] == GENERATED_IMAGE and self._format == "openai-responses":
+            self._count(place, Load(file_bytes=base64_chars(string_or_empty(part.get("result")))))
+        else:
+            self._check_citations(place)
+        self._citations.add_sources(self._part_at(place))
+
+    def _part_at(self, place: _Place) -> Part:
+        part: Part = self.messages[place.number]["parts"][place.piece.position]
+        return part
+
+    def _check_citations(self, place: _Place) -> None:
+        if (cited := self._citations.checked(place.piece)) is not place.piece.part:
+            self._replace(place, cited, "citations are left out or renumbered: a source left")
+
+    def _document_text(self, piece: Piece) -> str:
+        """What a document of text says, if the format has no such block."""
+        if piece.part["type"] != "document" or self._rules.has_documents(piece):
+            return ""
+        text, title = document_text(piece.part), piece.part.get("title")
+        if not text.strip():
+            return ""
+        return f"{title}:\n{text}" if title else text
+
+    def _add_file(self, place: _Place, piece: Piece, media: Media) -> None:
+        rules, is_result = self._rules, place.output is not None
+        if not rules.keeps_text(piece, media) and (text := text_in(media)):
+            self._send_as_text(place, text)
+            return
+        if why := rules.why_not(piece, media, is_result):
+            self._leave_out(place, piece, why)
+            return
+        expires_s = expiry_s(media.url) if media.url else inf
+        if expires_s != inf and expires_s <= _time_s(piece.message):
+            self._leave_out(place, piece, _EXPIRED)
+            return
+        load = rules.load(media, self._measure)
+        if why := rules.excess(load) or rules.why_unfit(media, load):
+            self._leave_out(place, piece, why)
+            return
+        if media.is_mislabelled:
+            self._replace(place, relabelled(piece.part, media), f"the file is {media.mime}")
+        if self._format == "gemini" and (signature := piece.part.get("thoughtSignature")):
+            # That of a generated image is as large as the image.
+            load = load.plus(Load(file_bytes=base64_chars(string_or_empty(signature))))
+        self._count(place, load, expires_s)
+
+    def _count(self, place: _Place, load: Load, expires_s: float = inf) -> None:
+        self._files.append((place, load, expires_s))
+        self._load = self._load.plus(load)
+        self._expires_s = min(self._expires_s, expires_s)
+
+    def _drop_expired(self, newest: Message) -> None:
+        now_s = _time_s(newest)
+        self._give_way(_EXPIRED, lambda _, __, expires_s: expires_s <= now_s)
+        self._note_rewrite(newest["seq"] or 0, self.messages[:-1])
+
+    def _make_room(self, newest: int) -> None:
+        """Let the oldest files give way: down to half of each exceeded limit, but those of the
+        newest message only down to the limit."""
+
+        def relieves(place: _Place, load: Load, _: float) -> bool:
+            share = 1.0 if place.number == newest else 0.5
+            return self._rules.relieves(excess, self._load, load, share)
+
+        while excess := self._rules.excess(self._load):
+            self._give_way(excess, relieves)
+        self._note_rewrite(self.messages[newest]["seq"] or 0, self.messages)
+
+    def _give_way(self, why: str, leaves: Callable[[_Place, Load, float], bool]) -> None:
+        """Leave out earlier files. They are asked in their order."""
+        if not self._is_first:
+            raise ChangesWindow
+        files, self._files = self._files, []
+        for place, load, expires_s in files:
+            if leaves(place, load, expires_s):
+                self._load = self._load.plus(load, -1)
+                piece = place.output[place.item] if place.output else place.piece
+                self._leave_out(place, piece, why)
+            else:
+                self._files.append((place, load, expires_s))
+        self._expires_s = min((expires_s for *_, expires_s in self._files), default=inf)
+
+    def _note_rewrite(self, seq: int, messages: Sequence[Message]) -> None:
+        """Documents that gave way were sources, and counted in the indexes of the others."""
+        self.rewrites = *self._target.rewrites, Rewrite(0, seq)
+        self._citations = citations = Citations(self.rewrites, self._format)
+        for index, message in enumerate(messages):
+            citations.begin(message)
+            for piece in to_pieces(message):
+                if piece.kind != CALL:
+                    self._check_citations(_Place(index, piece))
+                    citations.add_sources(piece.part)
+
+    def _send_as_text(self, place: _Place, text: str) -> None:
+        """From another format this is a conversion like any other, and no change."""
+        is_own = source_format(place.piece.message) == self._format
+        why = "a file of text is sent as text" if is_own else ""
+        self._replace(place, _text(text), why)
+
+    def _leave_out(self, place: _Place, piece: Piece, why: str) -> None:
+        if piece.part["type"] == GENERATED_IMAGE:
+            # The item stays, as OpenAI refuses reasoning without the item that it led to.
+            self._replace(place, {**piece.part, "result": None}, why)
+            return
+        self._citations.lose(piece)
+        self._replace(place, _text(left_out([piece])), why)
+
+    def _replace(self, place: _Place, part: Part, why: str) -> None:
+        message, position = self.messages[place.number], place.piece.position
+        parts = list(message["parts"])
+        if place.output is not None:
+            place.output[place.item] = msgspec.structs.replace(place.output[place.item], part=part)
+            part = self._with_output(parts[position], [each.part for each in place.output])
+        parts[position] = part
+        self.messages[place.number] = {**message, "parts": parts}
+        if why:
+            self._omitted.add_message(message, why, position)
+
+    def _with_output(self, result: Part, items: list[Part]) -> Part:
+        """A result with other items, in its own shape."""
+        is_text = all(item["type"] == "text" for item in items)
+        output: Any = "\n".join(item["text"] for item in items) if is_text else items
+        # OpenAI's own tools take no other output than theirs.
+        made = {name: value for name, value in result.items() if name != "item"}
+        if "state" in made and is_text and self._format == "ai-sdk":
+            made.pop("output", None)  # No other state passes the tool's `outputSchema`.
+            return {**made, "state": "output-error", "errorText": output}
+        if "state" not in made and made["type"] == "tool-result":
+            return {**made, "output": {"type": "text" if is_text else "content", "value": output}}
+        return {**made, output_field(made): output}
+
+
+def _are_plain(parts: list[Part]) -> bool:
+    """Whether every model takes the parts. Most are such, and need not be read into pieces."""
+    for part in parts:
+        kind = part["type"]
+        if kind == "text":
+            is_plain = len(part) == 2
+        elif kind == "tool_result":
+            output = part.get("output", part.get("content"))
+            is_plain = isinstance(output, str) and not may_hold_media(output)
+        else:
+            is_plain = kind in ("tool_call", "tool_use") and isinstance(part.get("input"), dict)
+        if not is_plain or "cache_control" in part:
+            return False
+    return True
+
+
+_EMPTY = "the file is empty, or is no base64"
+_EXPIRED = "the file's URL has expired"
+
+
+def _time_s(message: Message) -> float:
+    """When a message came; 0 for a summary."""
+    return unix_s(message["inserted_at"]) if "inserted_at" in message else 0
+
+
+def _text(text: str) -> Part:
+    return {"type": "text", "text": text}
+
+
+def _is_object(arguments: Any) -> bool:
+    """Whether they are an object, or its JSON."""
+    if not isinstance(arguments, str):
+        return isinstance(arguments, dict)
+    try:
+        _members(arguments)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+    return True
+
+
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+# --- citations ----------------------------------------------------------------------------------
+
+CITATION_NOTE = " [citation left out]"
+
+_DOCUMENTS, _SEARCH_RESULTS = "documents", "search results"
+_INDEXES = {
+    "document_index": _DOCUMENTS,
+    "documentIndex": _DOCUMENTS,
+    "search_result_index": _SEARCH_RESULTS,
+    "searchResultIndex": _SEARCH_RESULTS,
+}
+_TOOLS = {
+    "url_citation": "web_search_call",
+    "file_citation": "file_search_call",
+    "container_file_citation": "code_interpreter_call",
+}
+"""The items of OpenAI's responses that an annotation comes from."""
+
+
+class _Source(NamedTuple):
+    title: str
+    address: str
+    """Of a search result."""
+    text: str | None
+    """None for a file."""
+
+
+class Citations(msgspec.Struct, array_like=True):
+    """Keeps a citation only while its source is in the window, and lets it point at that source.
+
+    Claude and Bedrock count documents and search results through the whole request. When one
+    leaves, an index that the model wrote points at another one, or at none, and the request is
+    refused. So the source is found again by its title and by the cited text. The text that has the
+    citation stays, and gets a note if it has lost all of them.
+
+    It has the sources of a window so far. A shallow copy goes on by itself.
+    """
+
+    _rewrites: tuple[Rewrite, ...]
+    _format: str
+    _documents: tuple[_Source, ...] = ()
+    _search_results: tuple[_Source, ...] = ()
+    _urls: Counts = Counts()
+    _tools: frozenset[str] = frozenset()
+    _next_seq: int = 1
+    _has_gap: bool = False
+    _has_lost: bool = False
+    _source_bytes: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        return self._source_bytes + self._urls.size_bytes
+
+    @property
+    def has_sources(self) -> bool:
+        return bool(self._source_bytes)
+
+    def begin(self, message: Message) -> None:
+        """Go on with the next message."""
+        if (seq := message["seq"]) is not None:
+            self._has_gap = self._has_gap or seq != self._next_seq
+            self._next_seq = seq + 1
+
+    def lose(self, piece: Piece) -> None:
+        """Note a file that this model does not get, but the writer of a citation may have."""
+        self._has_lost = self._has_lost or (piece.media is not None and piece.media.kind == "file")
+
+    def add_sources(self, part: Part) -> None:
+        """Note a part that is sent if it is a source, and the sources in it if it is a result."""
+        output = (
+            part.get("output", part.get("content")) if part["type"] == "tool_result" else [part]
+        )
+        for block in output if isinstance(output, list) else ():
+            self._add_block(object_or_empty(block))
+
+    def _add_block(self, block: Part) -> None:
+        kind, title = block.get("type"), string_or_empty(block.get("title"))
+        content = block.get("content")
+        if kind == "search_result":
+            source = _Source(title, string_or_empty(block.get("source")), _joined(content))
+            self._search_results += self._kept(source)
+        elif kind == "document":
+            given = object_or_empty(block.get("source"))
+            text = _joined(
+                given.get("data") if given.get("type") == "text" else given.get("content")
+            )
+            self._documents += self._kept(_Source(title, "", text or None))
+        elif kind in ("file", "input_file"):
+            if (media := parse_media(block)) and media.kind == "file":
+                self._documents += self._kept(_Source(media.name, "", None))
+        elif kind == "web_fetch_tool_result":
+            self._add_block(object_or_empty(object_or_empty(content).get("content")))
+        elif kind == "web_search_tool_result" and isinstance(content, list):
+            urls = (string_or_empty(object_or_empty(each).get("url")) for each in content)
+            self._urls = self._urls.plus(urls)
+        elif isinstance(kind, str) and kind.endswith("_call"):
+            self._tools |= {kind}
+
+    def _kept(self, source: _Source) -> tuple[_Source]:
+        self._source_bytes += 200 + sum(len(each or "") for each in source)
+        return (source,)
+
+    def checked(self, piece: Piece) -> Part:
+        """The part with the citations that have their source; itself if all of them do."""
+        part = piece.part
+        if piece.kind != TEXT or len(part) == 2:
+            return part
+        rest = object_or_empty(part.get("bedrock"))
+        cited = object_or_empty(rest.get("citationsContent"))
+        holder, name = (cited or part), "annotations" if part.get("annotations") else "citations"
+        given = holder.get(name)
+        if not isinstance(given, list):
+            return part
+        kept = [made for each in given if (made := self._checked(each, piece.message)) is not None]
+        if kept == given:
+            return part
+        if cited and kept:
+            return {**part, "bedrock": {"citationsContent": {**cited, name: kept}}}
+        # Another format has no citations, also while their source is there.
+        if not kept and source_format(piece.message) == self._format:
+            part = {**part, "text": piece.text + CITATION_NOTE}
+        if kept or name == "annotations":
+            return {**part, name: kept}
+        return {key: value for key, value in part.items() if key not in (name, "bedrock")}
+
+    def _checked(self, citation: Any, message: Message) -> Any:
+        if not isinstance(citation, dict):
+            return citation
+        kind = string_or_empty(citation.get("type"))
+        if kind in _TOOLS:
+            return citation if _TOOLS[kind] in self._tools or self._is_as_seen(message) else None
+        if kind == "web_search_result_location":
+            is_there = self._urls.count(string_or_empty(citation.get("url")))
+            return citation if is_there or (self._urls and self._is_as_seen(message)) else None
+        # Bedrock has the index one level further in.
+        place, location = next(iter(object_or_empty(citation.get("location")).items()), ("", None))
+        holder = location if isinstance(location, dict) else citation
+        name = next((name for name in _INDEXES if type(holder.get(name)) is int), None)
+        if name is None:
+            return citation
+        sources = self._documents if _INDEXES[name] == _DOCUMENTS else self._search_results
+        index = self._index(sources, holder[name], citation, message)
+        if index is None:
+            return None
+        if holder is citation:
+            return {**citation, name: index}
+        return {**citation, "location": {place: {**holder, name: index}}}
+
+    def _index(
+        self, sources: tuple[_Source, ...], given: int, citation: Part, message: Message
+    ) -> int | None:
+        """Where the source of a citation is now. None if it left, or if that is not certain."""
+        title = string_or_empty(citation.get("document_title") or citation.get("title"))
+        address = string_or_empty(citation.get("source"))
+        quote = _squeezed(_joined(citation.get("cited_text") or citation.get("sourceContent")))
+        is_of_text = citation.get("type") in ("char_location", "content_block_location")
+        if 0 <= given < len(sources) and self._is_as_seen(message):
+            return given
+        by_text, by_title = [], []
+        for index, source in enumerate(sources):
+            if source.title != title or source.address not in ("", address):
+                continue
+            if source.text is None and title and not is_of_text:
+                by_title.append(index)
+            elif source.text is not None and quote and quote in _squeezed(source.text):
+                by_text.append(index)
+        if by_text:
+            return given if given in by_text else by_text[-1]
+        return by_title[0] if len(by_title) == 1 else None
+
+    def _is_as_seen(self, message: Message) -> bool:
+        """Whether the sources before the message are those that its writer got."""
+        if self._has_lost:
+            return False
+        seq = message["seq"]
+        if not any(seq is None or each.first_seq <= seq for each in self._rewrites):
+            return not self._has_gap
+        return not is_overtaken(self._rewrites, seq, message.get("window_version"))
+
+
+def _joined(content: Any) -> str:
+    """A text, or the texts of blocks."""
+    if not isinstance(content, list):
+        return string_or_empty(content)
+    return "".join(string_or_empty(object_or_empty(each).get("text")) for each in content)
+
+
+def _squeezed(text: str) -> str:
+    return "".join(text.split())
+
+
+# --- summaries of providers ---------------------------------------------------------------------
+
+_SUMMARY_FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
+
+
+def as_model_reads(
+    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
+) -> Sequence[Message]:
+    """The messages themselves if the model reads their newest summary, or if they have none. Else
+    Claude's summary is a text, and the messages without cost before it are left out.
+
+    Such a summary is Claude's `compaction` block or OpenAI's `compaction` item. A window counts
+    nothing for the messages that it stands for, because its provider ignores them. No other
+    provider would, so it does not get them.
+    """
+    found = _newest_summary(messages)
+    if found is None:
+        return messages
+    index, position = found
+    message = messages[index]
+    part = message["parts"][position]
+    provider = summary_provider(part)
+    came_in = source_format(message)
+    came_in = came_in or (_SUMMARY_FORMATS[provider] if part["type"] == "compaction" else "ai-sdk")
+    is_for_provider = not target.model or target.model.startswith(MAKERS[provider])
+    is_read = came_in == target.format and (
+        is_for_provider or came_in == _SUMMARY_FORMATS[provider]
+    )
+    # Servers of open models speak Anthropic's format too, but know no such block.
+    is_read = is_read and not (provider == "anthropic" and model_named(target.model).is_open)
+    if seam.has_begun and (seam.has_unread_summary or not is_read):
+        raise ChangesWindow
+    if is_read:
+        return messages
+    seam.has_unread_summary = True
+    kept = []
+    for earlier in messages[:index]:
+        if earlier.get("token_count") == 0 and earlier["role"] not in ("system", "developer"):
+            omitted.add_message(earlier, "a provider's compaction stands for it")
+        else:
+            kept.append(earlier)
+    # Blank parts keep the positions that `omitted` names.
+    parts = [{"type": "text", "text": ""}] * position + message["parts"][position:]
+    text = str(part.get("content") or part["text"]) if provider == "anthropic" else ""
+    parts[position] = {"type": "text", "text": text}
+    why = "is sent as text" if text else "is left out"
+    omitted.add_message(message, f"a compaction that the model cannot read {why}", position)
+    changed = {name: value for name, value in message.items() if name != "source"}
+    return [*kept, {**changed, "parts": parts}, *messages[index + 1 :]]
+
+
+def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
+    """The positions of its message and of its part."""
+    for index in reversed(range(len(messages))):
+        found = None
+        for position, part in enumerate(messages[index]["parts"]):
+            if (len(part) > 2 or part["type"] != "text") and summary_provider(part):
+                found = index, position
+        if found:
+            return found
+    return None

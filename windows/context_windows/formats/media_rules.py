@@ -1,0 +1,330 @@
+"""Which files a request can have: by model, by provider and by format.
+
+The kinds that a model reads are in models.toml. An unknown model gets all that the format can
+carry: a provider's error shows at once what is wrong, but a model that answers without the picture
+does not.
+
+Limits: platform.claude.com "vision" and "pdf-support", platform.openai.com "images-vision",
+ai.google.dev "image-understanding" and "document-processing", docs.mistral.ai "vision", and
+`Message.content` in botocore 1.45.8. Where a provider has several, the lowest counts.
+
+Documents: Gemini's error for Word is in googleapis/python-genai#829. Mistral's types are from an
+error in mistralai/client-python#217, and its shape is `DocumentURLChunk` of mistralai 3.14.0.
+"""
+
+import re
+from base64 import urlsafe_b64decode
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from math import inf
+from typing import NamedTuple
+from urllib.parse import parse_qsl
+
+from msgspec import DecodeError, json
+
+from context_windows.formats.acceptance import MISTRAL_MODELS
+from context_windows.formats.arrangement import MAKERS, Target
+from context_windows.formats.turns import ASSISTANT
+from context_windows.messages.file_stubs import base64_chars
+from context_windows.messages.media import (
+    BEDROCK_FORMATS,
+    IMAGE_TYPES,
+    PDF,
+    UNREADABLE,
+    Media,
+    is_error_page,
+)
+from context_windows.messages.parts import Piece
+from context_windows.messages.shapes import object_or_empty, source_format
+from context_windows.models.catalog import model_named
+
+MB = 2**20
+
+
+class Limits(NamedTuple):
+    """Of one request. Bytes are those of base64."""
+
+    images: float = inf
+    image_bytes: float = inf
+    """Of each image."""
+    side_px: float = inf
+    large_side_px: float = inf
+    images_with_large: float = inf
+    """If an image has a side above `large_side_px`."""
+    documents: float = inf
+    document_bytes: float = inf
+    """Of each document."""
+    pages: float = inf
+    file_bytes: float = 90 * MB
+    """Of all files. It leaves room for the text. No provider is known to take more than this."""
+
+
+CLAUDE = Limits(100, 5 * MB, 8000, 2000, 20, pages=100, file_bytes=28 * MB)
+LONG_CLAUDE = CLAUDE._replace(pages=600)
+"""For models with more than 200,000 tokens."""
+OPENAI = Limits(images=500, file_bytes=46 * MB)
+GEMINI = Limits(images=3000, pages=1000)
+MISTRAL = Limits(images=8, image_bytes=13 * MB, pages=1000)
+BEDROCK = Limits(20, 5 * MB, 8000, documents=5, document_bytes=6 * MB, file_bytes=22 * MB)
+
+
+class Load(NamedTuple):
+    """What files add to a request."""
+
+    images: int = 0
+    large_images: int = 0
+    documents: int = 0
+    pages: int = 0
+    file_bytes: int = 0
+    side_px: int = 0
+    """Has a meaning for a single file only."""
+
+    def plus(self, other: "Load", times: int = 1) -> "Load":
+        return Load(*(mine + times * its for mine, its in zip(self, other, strict=True)))
+
+
+_PROVIDERS = {
+    "anthropic": "anthropic",
+    "bedrock": "amazon",
+    "gemini": "google",
+    "openai": "openai",
+    "openai-responses": "openai",
+}
+"""To whom an app of this format uploads its files."""
+_STORES = {
+    "gs://": "google",
+    "https://generativelanguage.googleapis.com/": "google",
+    "s3://": "amazon",
+}
+_GOOGLE_IMAGES = IMAGE_TYPES | {"image/heic", "image/heif"}
+_NOT_FOR_GOOGLE = ("application/vnd.", "application/msword", "application/epub", "application/zip")
+"""Beginnings of media types: those of office programs, and archives."""
+_MISTRAL_DOCUMENTS = (
+    *(PDF, "", "application/epub+zip", "application/vnd.oasis.opendocument.text"),
+    "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
+    "application/vnd.openxmlformats-officedocument.presentationml.presentation",
+)
+_ENDINGS = {
+    **{name: f"image/{name}" for name in ("bmp", "tif", "tiff", "avif", "heic", "ico")},
+    **{name: f"audio/{name}" for name in ("mp3", "wav", "ogg", "flac", "m4a")},
+    **{name: f"video/{name}" for name in ("mp4", "webm", "mov")},
+    "svg": "image/svg+xml",
+}
+"""The types that some models refuse, for a URL whose part states none."""
+_KINDS = {"image": "images", "audio": "sound", "video": "video", "file": "documents"}
+
+
+def expiry_s(url: str) -> float:
+    """When a signed URL says that it expires, in Unix seconds; infinite if it does not say."""
+    pairs = parse_qsl(url.partition("?")[2][:QUERY_CHARS_MAX])
+    query = {_VENDOR.sub("", name.lower()): value for name, value in pairs}
+    with suppress(KeyError, ValueError, TypeError, OverflowError, RecursionError, DecodeError):
+        if "signature" in query:  # S3, CloudFront, Google Cloud Storage and their followers
+            start = unix_s(query["date"]) if "date" in query else 0
+            return start + int(query["expires"])
+        if "sig" in query:  # Azure, which has the images of DALL·E
+            return unix_s(query["se"])
+        if "hm" in query:  # Discord
+            return int(query["ex"], 16)
+        claims = query["token"].partition(".")[2].partition(".")[0]  # a JWT, as Supabase has it
+        return float(object_or_empty(json.decode(urlsafe_b64decode(claims + "==")))["exp"])
+    return inf
+
+
+QUERY_CHARS_MAX = 8192
+_VENDOR = re.compile("^x-[a-z]+-")
+
+
+def unix_s(time: str | datetime) -> float:
+    """The Unix seconds of a time, by default in UTC. Raises `ValueError` unless it is ISO 8601."""
+    moment = datetime.fromisoformat(time) if isinstance(time, str) else time
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+
+
+class MediaRules:
+    """Decides about the files of one request. A reason is a few words, and "" if there is none."""
+
+    def __init__(self, target: Target) -> None:
+        self._format, self._model, self._rules = target.format, target.model, target.rules
+        self._is_google = target.format == "gemini" or target.model.startswith(MAKERS["google"])
+        self._limits = limits = self._limits_of_model()
+        if target.format == "bedrock":
+            self._limits = Limits(*map(min, limits, BEDROCK))
+        self._amounts = self._limited_amounts()
+
+    def _limits_of_model(self) -> Limits:
+        if self._model.startswith(MAKERS["anthropic"]):
+            return LONG_CLAUDE if model_named(self._model).context_tokens > 200_000 else CLAUDE
+        if self._format == "anthropic":
+            return CLAUDE
+        if self._is_google:
+            return GEMINI
+        if self._model.startswith(MISTRAL_MODELS):
+            return MISTRAL
+        is_openai = self._model.startswith(MAKERS["openai"])
+        return OPENAI if is_openai or _PROVIDERS.get(self._format) == "openai" else Limits()
+
+    def _limited_amounts(self) -> dict[str, tuple[float, Callable[[Load, Load], int]]]:
+        """By reason: a limit, and how much of it a load takes in a request with another one."""
+        limits = self._limits
+        amounts: dict[str, tuple[float, Callable[[Load, Load], int]]] = {
+            "images": (limits.images, lambda load, _: load.images),
+            "images if one is large": (
+                limits.images_with_large,
+                lambda load, whole: load.images if whole.large_images else 0,
+            ),
+            "documents": (limits.documents, lambda load, _: load.documents),
+            "pages": (limits.pages, lambda load, _: load.pages),
+            "bytes of files": (limits.file_bytes, lambda load, _: load.file_bytes),
+        }
+        return {
+            f"the model takes {limit:,.0f} {name}": (limit, amount)
+            for name, (limit, amount) in amounts.items()
+            if limit != inf
+        }
+
+    def why_not(self, piece: Piece, media: Media, is_result: bool) -> str:
+        """Why the model cannot get a file of this kind, from this speaker or from this place."""
+        kinds = self._rules.media
+        if media.url and (not media.mime or "*" in media.mime):
+            mime = _ENDINGS.get(media.url.partition("?")[0].rpartition(".")[2].lower(), "")
+            if mime and (media.kind == "file" or mime.startswith(media.kind)):
+                media = media._replace(kind=mime.partition("/")[0], mime=mime)
+        # Bedrock reads documents for every model.
+        is_read = media.kind == "file" and self._format == "bedrock"
+        if kinds is not None and media.kind not in kinds and not is_read:
+            return f"the model takes no {_KINDS[media.kind]}"
+        if not is_result and not self._takes_from_speaker(piece, media):
+            return "the model takes files from a user only"
+        if not self._loads(piece, media, is_result):
+            return "a file that the model's provider cannot load"
+        if is_error_page(media):
+            return "the file is no image"
+        if not self._takes_type(piece, media):
+            return f"the model takes no {media.mime[:80] or 'file of an unknown type'} like this"
+        return ""
+
+    def _is_own(self, piece: Piece) -> bool:
+        """Whether the piece came in the format of the request, which is one provider's."""
+        return source_format(piece.message) == self._format and self._format in _PROVIDERS
+
+    def _takes_from_speaker(self, piece: Piece, media: Media) -> bool:
+        role = piece.message["role"]
+        if role in ("system", "developer"):
+            return self._is_own(piece) and self._format.startswith("openai")
+        if role != ASSISTANT or not (self._model or self._format in _PROVIDERS):
+            return True
+        is_openais = self._is_own(piece) and self._format.startswith("openai")
+        return is_openais or (self._is_google and self._format != "openai" and bool(media.data))
+
+    def _loads(self, piece: Piece, media: Media, is_result: bool) -> bool:
+        """A file that was uploaded stays with its provider."""
+        owner = _PROVIDERS.get(source_format(piece.message)) if media.file_id else None
+        owner = next((by for url, by in _STORES.items() if media.url.startswith(url)), owner)
+        if owner == "amazon" and self._model.startswith(MAKERS["anthropic"]):
+            return self._is_own(piece) and is_result and media.kind == "file"
+        if owner == "amazon" and is_result and self._model.startswith("nova"):
+            return media.kind == "image" and self._format == "bedrock"
+        if owner is None or (owner == "google" and self._is_google):
+            return True
+        if self._format in _PROVIDERS:
+            return _PROVIDERS[self._format] == owner
+        return not self._model or self._model.startswith(MAKERS.get(owner, ("nova",)))
+
+    def _takes_type(self, piece: Piece, media: Media) -> bool:
+        is_named = self._model or self._format in _PROVIDERS
+        if media.kind == "image" and is_named:
+            types = _GOOGLE_IMAGES if self._is_google else IMAGE_TYPES
+            if media.mime not in (*types, "image/*", ""):
+                return False
+        if self._is_google and media.mime.startswith(_NOT_FOR_GOOGLE):
+            return False
+        is_as_it_came = self._is_own(piece) and not media.is_mislabelled
+        if self._format == "openai" and piece.part["type"] == "file" and not self._rules.files:
+            is_as_it_came = False
+        return (is_as_it_came and self._trusts(media)) or self._carries(media)
+
+    def _trusts(self, media: Media) -> bool:
+        """Whether a file goes back in its format although no other one would be written so."""
+        if self._format == "openai" and media.kind == "file" and media.data:
+            return self._rules.media is None or media.mime == PDF
+        return self._format != "anthropic"
+
+    def _carries(self, media: Media) -> bool:
+        """Whether the format has a place for a file from another one."""
+        kind, mime = media.kind, media.mime
+        is_pdf = kind == "file" and mime in (PDF, "")
+        match self._format:
+            case "openai" if kind == "audio":
+                return bool(media.data) and BEDROCK_FORMATS.get(mime) in ("mp3", "wav")
+            case "openai" if kind == "image":
+                return bool(media.data_url)
+            case "openai" if self._rules.files:
+                return is_pdf and not media.url
+            case "openai":  # Mistral's API reads documents. A server of its open weights does not.
+                is_read = kind == "file" and mime in _MISTRAL_DOCUMENTS
+                is_there = bool(media.url or (media.data and mime))
+                return is_read and is_there and not self._rules.alternates
+            case "openai-responses":
+                return kind in ("image", "file")
+            case "anthropic":
+                return kind == "image" or is_pdf
+            case "gemini":
+                return bool(media.data_url) and "*" not in mime and bool(mime or media.url)
+            case "bedrock":
+                return mime in BEDROCK_FORMATS and bool(media.data or media.url.startswith("s3:"))
+            case "langchain" if kind == "file" and media.url and not self._rules.file_urls:
+                return False
+        is_there = bool(media.data_url) or self._format == "langchain"
+        return is_there and (kind != "file" or is_pdf or self._is_google or not self._model)
+
+    def keeps_text(self, piece: Piece, media: Media) -> bool:
+        """Whether a file of text stays a file. Most providers take none."""
+        if self._is_google and self._format != "openai":
+            return True
+        kinds = self._rules.media
+        is_read = self._format == "bedrock" or kinds is None or "file" in kinds
+        return is_read and self._is_own(piece) and self._trusts(media)
+
+    def has_documents(self, piece: Piece) -> bool:
+        """Whether the request takes Claude's or Bedrock's document of text as it is."""
+        if self._format == "langchain" and source_format(piece.message) == "langchain":
+            return not self._model or self._model.startswith(MAKERS["anthropic"])
+        return self._format == "anthropic" or (self._format == "bedrock" and self._is_own(piece))
+
+    def is_lost(self, piece: Piece) -> bool:
+        """Whether a file whose content was not found is of no use. In a provider's own format it
+        may have a newer kind of source."""
+        is_text = object_or_empty(piece.part.get("source")).get("type") in ("text", "content")
+        return not is_text and (not self._is_own(piece) or "transcript" in piece.part)
+
+    def load(self, media: Media, measure: Callable[[Media], int]) -> Load:
+        limits, size = self._limits, base64_chars(media.data)
+        if media.kind == "image":
+            side = measure(media) if media.data and limits.side_px != inf else 0
+            return Load(1, int(side > limits.large_side_px), file_bytes=size, side_px=side)
+        pages = measure(media) if media.mime == PDF and media.data else 0
+        return Load(documents=int(media.kind == "file"), pages=pages, file_bytes=size)
+
+    def why_unfit(self, media: Media, load: Load) -> str:
+        """Why a single file is too large, or cannot be opened."""
+        limits = self._limits
+        if load.pages == UNREADABLE:
+            return "the file is no PDF, is cut off, or needs a password"
+        if load.side_px > limits.side_px:
+            return f"the model takes images of {limits.side_px:,.0f} pixels a side"
+        most = {"image": limits.image_bytes, "file": limits.document_bytes}.get(media.kind, inf)
+        if load.file_bytes > most:
+            return f"the model takes {_KINDS[media.kind]} of {most:,.0f} bytes in base64"
+        return ""
+
+    def excess(self, load: Load) -> str:
+        """Why files are too many for a request."""
+        amounts = self._amounts.items()
+        return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), "")
+
+    def relieves(self, excess: str, whole: Load, file: Load, share: float) -> bool:
+        """Whether leaving out a file brings a request nearer to a share of the exceeded limit."""
+        limit, amount = self._amounts[excess]
+        return amount(whole, whole) > share * limit and amount(file, whole) > 0

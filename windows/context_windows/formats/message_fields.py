@@ -1,0 +1,59 @@
+"""The fields that a message is known to have in each format, to tell them from an app's own."""
+
+from typing import Any
+
+from context_windows.formats.registry import PARTS
+from context_windows.formats.turns import RESPONSE_MEMBERS
+
+CALL_FIELDS = ("tool_calls", "tool_call_id")
+STRUCTURED_FIELDS = ("tool_calls", "function_call", "parts", "metadata", "usage")
+"""Their values are lists or objects, never texts."""
+
+_OF_ANTHROPIC = ("clear_at", "output_config")
+_MEMBERS = {
+    PARTS: {"parts"},
+    "openai": {
+        *("content", "name", "tool_calls", "tool_call_id", "function_call", "refusal", "audio"),
+        *("annotations", "reasoning", "reasoning_content", "reasoning_details", "extra_content"),
+        *_OF_ANTHROPIC,  # Its messages with a plain text have OpenAI's shape.
+    },
+    "openai-responses": {
+        *("type", "content", "status", "phase", "object", "call_id", "name", "namespace", "caller"),
+        *("arguments", "input", "output", "summary", "encrypted_content", "created_by"),
+    },
+    "anthropic": {
+        *("type", "content", "model", "diagnostics", "input_transformations"),
+        *_OF_ANTHROPIC,
+        *RESPONSE_MEMBERS,
+    },
+    "gemini": {"parts"},
+    "bedrock": {"content"},
+    "ai-sdk": {"parts"},
+    "ai-sdk-model": {"content", "providerOptions"},
+    "langchain": {
+        *("type", "data", "lc", "kwargs", "content", "name", "additional_kwargs", "tool_calls"),
+        *("invalid_tool_calls", "tool_call_id", "artifact", "status", "response_metadata"),
+        *("usage_metadata", "tool_call_chunks", "chunk_position"),
+    },
+}
+"""The fields of a message in each format: the types of openai 3.72.0, anthropic 2.23.0 and
+langchain-core 1.9.5, and what `formats.dialects` reads of other providers."""
+
+_ITEM_MEMBERS = frozenset(
+    {
+        *("acknowledged_safety_checks", "action", "actions", "approval_request_id", "approve"),
+        *("async", "background", "code", "compression", "container_id", "current_time", "deadline"),
+        *("end_seconds", "environment", "error", "execution", "file_id", "fingerprint", "frames"),
+        *("max_output_length", "modalities", "operation", "output_format", "outputs", "quality"),
+        *("pending_safety_checks", "queries", "reason", "reasoning", "result", "results", "size"),
+        *("revised_prompt", "server_label", "start_seconds", "svg_usage", "text", "tools"),
+        *("video_id", "async_"),
+    }
+)
+"""Further fields of the Responses API's items that are no messages (`ResponseInputItem`)."""
+
+
+def format_fields(message: dict[str, Any], format: str) -> set[str]:
+    """The fields that such a message can have, without `role`, `id` and those of the store."""
+    is_item = format == "openai-responses" and message.get("type", "message") != "message"
+    return _MEMBERS[format] | _ITEM_MEMBERS if is_item else _MEMBERS[format]

@@ -1,0 +1,407 @@
+"""The settings `instructions` and `tools` as the preamble of a request in each format.
+
+The instructions are its first system message. Tools come as definitions in the shape of any SDK.
+
+    write_tools([{"name": "ping", "input_schema": {"type": "object"}}], "openai", omitted)
+    # {"tools": [{"type": "function", "function": {"name": "ping", "parameters": {…}}}]}
+
+A tool goes back unchanged in the format that it came in. For another format a function is
+converted, and a tool that its provider runs is left out. `omitted` names all that is lost.
+
+Sources: the types of openai 3.72.0, anthropic 2.23.0, google-genai 3.10.0 and ai 7.1.5, the
+`ToolConfiguration` of Bedrock's Converse API, and `Tool` of MCP 2025-11-25.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from context_windows.formats.acceptance import tool_name
+from context_windows.formats.turns import SYSTEM, Arrangement, Omissions
+from context_windows.messages.parts import TEXT
+from context_windows.messages.shapes import FormatError, Message, object_or_empty
+
+Json = dict[str, Any]
+
+CHAT, RESPONSES, AI_SDK = "openai", "openai-responses", "ai-sdk"
+_SHAPES = {"langchain": CHAT, "ai-sdk-model": AI_SDK}
+"""Formats that take the tools of another one."""
+
+_SCHEMAS = (
+    *("parametersJsonSchema", "parameters_json_schema"),
+    *("inputSchema", "input_schema", "parameters"),
+)
+_DECLARATIONS = ("functionDeclarations", "function_declarations")
+_REFERENCE_HOLDERS = ("content", "output", "tool_references", "tool", "tool_changes")
+_BEDROCK = {"toolSpec", "systemTool", "cachePoint"}
+_MCP_ONLY = {"title", "annotations", "icons", "output_schema", "execution", "meta", "_meta"}
+_CLAUDE_TYPES = re.compile(r".*_\d{8}|mcp_toolset|tool_search_tool_.*")
+_RESPONSES_TYPES = re.compile(
+    r"web_search(_preview)?(_[\d_]+)?|file_search|code_interpreter|computer(_use_preview)?"
+    r"|image_generation|mcp|(local_)?shell|apply_patch|tool_search"
+)
+
+
+class Function(msgspec.Struct, frozen=True):
+    """A tool that the app runs, as all formats have it."""
+
+    name: str
+    description: str
+    parameters: Json
+    """A JSON Schema of an object."""
+    others: Json
+    """The members that not every format has, such as `strict`."""
+
+
+class Tool(msgspec.Struct, frozen=True):
+    """One element of the setting."""
+
+    given: Json
+    formats: tuple[str, ...]
+    """Those that take it as it is."""
+    functions: tuple[Function, ...] = ()
+    """Several in a group: Gemini's declarations, or OpenAI's namespace."""
+    hosted: Json = {}
+    """What is no function: a tool that only its provider knows."""
+
+
+def check_instructions(instructions: str | list[dict[str, Any]]) -> None:
+    """Raises `FormatError` unless they are a text or a list of text blocks."""
+    for position, block in enumerate([] if isinstance(instructions, str) else instructions):
+        if block.get("type", "text") != "text" or not isinstance(block.get("text"), str):
+            raise FormatError(
+                f'instructions[{position}] must be a text block: {{"type": "text", "text": "…"}}.'
+            )
+
+
+def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
+    """The instructions as a message of a window. Blocks are Anthropic's, with `cache_control`.
+    The message is arranged like a stored one, so the model's rules for system text apply to it."""
+    is_text = isinstance(instructions, str)
+    blocks = [{"text": instructions}] if isinstance(instructions, str) else instructions
+    return {
+        "seq": None,
+        "id": "instructions",
+        "setting": "instructions",
+        "role": SYSTEM,
+        "parts": [{"type": "text", **block} for block in blocks],
+        "metadata": {},
+        **({} if is_text else {"source": {"format": "anthropic"}}),
+    }
+
+
+def take_instructions(arranged: Arrangement) -> dict[str, str]:
+    """Take the instructions out of the turns, for a request with the field `instructions`. System
+    text that the arrangement has joined to them goes with them."""
+    pieces = arranged.turns[0].pieces if arranged.turns else []
+    if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
+        return {}
+    del arranged.turns[0]
+    if not arranged.turns:
+        arranged.seam.ends_with = ""
+    return {"instructions": "\n\n".join(piece.text for piece in pieces)}
+
+
+def unwrapped(tools: Any) -> Any:
+    """The setting for what a client gave: Gemini's API also takes one tool in place of a list."""
+    is_one = isinstance(tools, dict) and any(
+        isinstance(tools.get(key), list) for key in _DECLARATIONS
+    )
+    return [tools] if is_one else tools
+
+
+def check_tools(tools: list[Json] | dict[str, Json]) -> None:
+    """Raises `FormatError` for a tool that cannot be read, and for a name that comes twice."""
+    names = set()
+    for tool in read_tools(tools):
+        for function in tool.functions:
+            name = str(function.others.get("namespace")), function.name
+            if name in names:
+                raise FormatError(f"Two tools have the name {function.name!r}; rename one.")
+            names.add(name)
+
+
+def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
+    """The tools of a list, or of the AI SDK's object by name. Raises `FormatError`."""
+    is_set = isinstance(tools, dict)
+    read = []
+    for key, given in tools.items() if isinstance(tools, dict) else enumerate(tools):
+        try:
+            read.append(_named(str(key), given) if is_set else _read(given))
+        except FormatError as error:
+            raise FormatError(f"tools[{key!r}] {error}") from None
+    # Both of OpenAI's APIs have tools that are only a type. They belong to the API of the others.
+    known = {tool.formats for tool in read if tool.functions} & {(CHAT,), (RESPONSES,)}
+    return [
+        msgspec.structs.replace(tool, formats=next(iter(known)))
+        if tool.formats == (CHAT, RESPONSES) and len(known) == 1
+        else tool
+        for tool in read
+    ]
+
+
+def deferring_format(tools: list[Json] | dict[str, Json]) -> str:
+    """The format in which functions with `defer_loading` stay unread; "" if there is none."""
+    read = read_tools(tools)
+    found = (t.formats for t in read for f in t.functions if f.others.get("defer_loading"))
+    return next((each[0] for each in found if each in (("anthropic",), (RESPONSES,))), "")
+
+
+def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[Json]:
+    """What a model reads of the tools, for `tokens.count_tools`. With their `deferring_format`,
+    deferred functions cost nothing until a search finds them."""
+    found = []
+    for tool in read_tools(tools):
+        for function in tool.functions:
+            if not (function.others.get("defer_loading") and format in tool.formats):
+                examples = function.others.get("input_examples")
+                members = _members(function, "parameters")
+                found.append(members | ({"examples": examples} if examples else {}))
+        if tool.hosted and "cachePoint" not in tool.hosted:
+            found.append({"type": "", **tool.hosted})
+    return found
+
+
+def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
+    """The `definitions` that Claude reads only where a `tool_reference` names them."""
+    deferred = [
+        tool.given
+        for tool in read_tools(tools)
+        if tool.formats == ("anthropic",) and tool.functions and tool.given.get("defer_loading")
+    ]
+    return definitions(deferred)
+
+
+def referenced_tools(block: Any) -> set[str]:
+    """The names of the tools that a block loads for Claude: a result of the app's or of Anthropic's
+    tool search, a `tool_addition`, or a `compaction` with such additions."""
+    if isinstance(block, list):
+        return {name for each in block for name in referenced_tools(each)}
+    if not isinstance(block, dict) or block.get("type") == "tool_removal":
+        return set()
+    if block.get("type") == "tool_reference":
+        return {str(block.get("tool_name") or block.get("name"))}
+    return referenced_tools([block[name] for name in _REFERENCE_HOLDERS if name in block])
+
+
+def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omissions) -> Json:
+    """The members of a request with these tools; none if no tool is left."""
+    shape = _SHAPES.get(format, format)
+    if isinstance(tools, dict) and shape == AI_SDK:
+        return {"tools": tools}
+    read = read_tools(tools)
+    names = {f.name for tool in read if shape in tool.formats for f in tool.functions}
+    written: list[Json] = []
+    declared: list[Json] = []
+    for position, tool in enumerate(read):
+        if shape in tool.formats:
+            is_bare = shape == "gemini" and "name" in tool.given
+            (declared if is_bare else written).append(tool.given)
+            continue
+        losses = [f"{format} has no tool {_label(tool.hosted)}"] if tool.hosted else []
+        for function in tool.functions:
+            if made := _converted(function, tool, shape, names, losses):
+                (declared if shape == "gemini" else written).append(made)
+        for why in losses:
+            omitted.add_tool(position, why)
+    if declared:
+        written.insert(0, {"functionDeclarations": declared})
+    if not written:
+        return {}
+    if shape == AI_SDK:
+        return {"tools": {tool["name"]: _without(tool, "name") for tool in written}}
+    return {"toolConfig": {"tools": written}} if shape == "bedrock" else {"tools": written}
+
+
+def app_names(tools: list[Json] | dict[str, Json], format: str) -> dict[str, str]:
+    """The app's own names of the functions that `write_tools` may rename, by their new names."""
+    shape, read = _SHAPES.get(format, format), read_tools(tools)
+    names = {f.name: f.name for tool in read if shape in tool.formats for f in tool.functions}
+    for tool in read:
+        for function in tool.functions:
+            names.setdefault(tool_name(function.name), function.name)
+    return {sent: given for sent, given in names.items() if sent != given}
+
+
+def count_marks(written: Json) -> int:
+    """The marks for the prompt cache in what `write_tools` gave."""
+    tools = written.get("toolConfig", written).get("tools")
+    if not isinstance(tools, list):
+        return 0
+    return sum(bool(tool.get("cache_control") or tool.get("cachePoint")) for tool in tools)
+
+
+# --- reading ----------------------------------------------------------------------------------
+
+
+def _named(name: str, given: Any) -> Tool:
+    """A member of the AI SDK's `ToolSet`."""
+    if not isinstance(given, dict):
+        raise FormatError("is no tool. Give the list of tools itself.")
+    if str(given.get("type")).startswith("provider"):
+        return Tool(given, (AI_SDK,), hosted={"name": name, **given})
+    if not given.keys() & _SCHEMAS:
+        raise FormatError("needs `inputSchema`. Give tools of other SDKs than `ai` as a list.")
+    return Tool(given, (AI_SDK,), (_function({**given, "name": name}),))
+
+
+def _read(given: Json) -> Tool:
+    kind = given.get("type")
+    if kind is not None and not isinstance(kind, str):
+        raise FormatError("has a `type` that is no string.")
+    if given.get("function") is not None:
+        beside = _without(given, "function")
+        return Tool(given, (CHAT,), (_function(beside | object_or_empty(given["function"])),))
+    if given.keys() & _BEDROCK:
+        if "toolSpec" not in given:
+            return Tool(given, ("bedrock",), hosted=given)
+        spec = object_or_empty(given["toolSpec"])
+        schema = object_or_empty(spec.get("inputSchema")).get("json")
+        return Tool(given, ("bedrock",), (_function(spec | {"inputSchema": schema}),))
+    if kind is None and "name" not in given:
+        return _gemini(given)
+    if kind in (None, "custom") and "input_schema" in given and not given.keys() & _MCP_ONLY:
+        return Tool(given, ("anthropic",), (_function(given),))
+    if kind is None:  # MCP's tool, or Gemini's declaration
+        is_mcp = given.keys() & {"inputSchema", "input_schema", "strict"}
+        return Tool(given, () if is_mcp else ("gemini",), (_function(given),))
+    if kind == "function":
+        return Tool(given, (AI_SDK if "inputSchema" in given else RESPONSES,), (_function(given),))
+    if kind == "namespace":
+        return _namespace(given)
+    return Tool(given, _owners(kind, given), hosted=given)
+
+
+def _gemini(given: Json) -> Tool:
+    functions = [_function(each) for key in _DECLARATIONS for each in _objects(given, key)]
+    hosted = _without(given, *_DECLARATIONS)
+    if (not functions and not hosted) or hosted.keys() & {"description", *_SCHEMAS}:
+        raise FormatError("needs a `name`.")
+    return Tool(given, ("gemini",), tuple(functions), hosted)
+
+
+def _namespace(given: Json) -> Tool:
+    members = _objects(given, "tools")
+    functions = [
+        _function(each | {"namespace": str(given.get("name"))})
+        for each in members
+        if each.get("type") == "function"
+    ]
+    others = [each for each in members if each.get("type") != "function"]
+    hosted = given | {"tools": others} if others else {}
+    return Tool(given, (RESPONSES,), tuple(functions), hosted)
+
+
+def _owners(kind: str, given: Json) -> tuple[str, ...]:
+    """The formats that may know a type of tool."""
+    if _CLAUDE_TYPES.fullmatch(kind):
+        return ("anthropic",)
+    if kind.startswith("provider") and isinstance(given.get("name"), str):
+        return (AI_SDK,)
+    if kind in given:
+        return (CHAT,)
+    if kind == "custom" or _RESPONSES_TYPES.fullmatch(kind):
+        return (RESPONSES,)
+    return CHAT, RESPONSES
+
+
+def _function(members: Json) -> Function:
+    name, description = members.get("name"), members.get("description") or ""
+    if not isinstance(name, str) or not name:
+        raise FormatError("needs a `name`.")
+    schema: Any = next((members[key] for key in _SCHEMAS if members.get(key) is not None), {})
+    if not isinstance(description, str) or not isinstance(schema, dict):
+        raise FormatError("needs a text as its description, and a JSON Schema of its input.")
+    if isinstance(schema.get("jsonSchema"), dict):  # `jsonSchema()` of the AI SDK
+        schema = schema["jsonSchema"]
+    if str(schema.get("type")).isupper() or members.keys().isdisjoint({"type", *_SCHEMAS[:-1]}):
+        schema = _json_schema(schema)
+    parameters = schema if "type" in schema else {"type": "object", "properties": {}, **schema}
+    others = _without(members, "type", "name", "description", *_SCHEMAS)
+    return Function(name, description, parameters, others)
+
+
+def _json_schema(schema: Any) -> Any:
+    """The JSON Schema for Gemini's `Schema`, a subset of OpenAPI 3.0, in either spelling."""
+    if not isinstance(schema, dict):
+        return [_json_schema(each) for each in schema] if isinstance(schema, list) else schema
+    made: Json = {}
+    for spelled, value in _without(schema).items():
+        key = re.sub("_(.)", lambda letter: letter[1].upper(), spelled)
+        if key in ("properties", "defs", "$defs") and isinstance(value, dict):
+            value = {name: _json_schema(each) for name, each in value.items()}
+        elif key in ("items", "anyOf", "additionalProperties"):
+            value = _json_schema(value)
+        elif key == "type" and isinstance(value, str):
+            value = value.lower()
+        elif key == "ref" and isinstance(value, str):
+            value = value.replace("#/defs/", "#/$defs/")
+        elif key.startswith(("min", "max")) and re.fullmatch("[0-9]{1,18}", str(value)):
+            value = int(value)  # its JSON has 64-bit numbers as strings
+        made[f"${key}" if key in ("ref", "defs") else key] = value
+    made.pop("propertyOrdering", None)
+    if made.pop("nullable", False) and isinstance(made.get("type"), str):
+        made["type"] = [made["type"], "null"]
+    return made
+
+
+def _objects(given: Json, key: str) -> list[Json]:
+    found = given.get(key) or []
+    if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):
+        raise FormatError(f"needs a list of objects as `{key}`.")
+    return found
+
+
+def _without(members: Json, *names: str) -> Json:
+    """The other members that have a value. SDKs dump absent ones as null."""
+    return {key: value for key, value in members.items() if key not in names and value is not None}
+
+
+# --- writing ----------------------------------------------------------------------------------
+
+
+def _converted(
+    function: Function, tool: Tool, shape: str, names: set[str], losses: list[str]
+) -> Json | None:
+    """A function in another shape. Adds its name to those that are taken, and what it loses."""
+    name = tool_name(function.name)  # as in the calls of the window
+    if name in names:
+        losses.append(f"{function.name} would have the name of another tool")
+        return None
+    names.add(name)
+    if name != function.name:
+        losses.append(f"{function.name} has the name {name}, which all providers take")
+    # Each provider has its own rules for the schemas of strict tools.
+    is_openai = {shape, *tool.formats} <= {CHAT, RESPONSES, AI_SDK} and tool.formats
+    kept = {"strict": True} if is_openai and function.others.get("strict") is True else {}
+    if lost := [key for key, value in function.others.items() if value and key not in kept]:
+        losses.append(f"{function.name} loses {', '.join(lost)} in this format")
+    return _WRITERS[shape](msgspec.structs.replace(function, name=name, others=kept))
+
+
+def _members(function: Function, schema_key: str) -> Json:
+    described = {"description": function.description} if function.description else {}
+    return {"name": function.name, **described, schema_key: function.parameters}
+
+
+_WRITERS: dict[str, Callable[[Function], Json]] = {
+    CHAT: lambda f: {"type": "function", "function": _members(f, "parameters") | f.others},
+    RESPONSES: lambda f: {
+        "type": "function",
+        **_members(f, "parameters"),
+        "strict": False,
+        **f.others,
+    },
+    "anthropic": lambda f: _members(f, "input_schema"),
+    "gemini": lambda f: _members(f, "parametersJsonSchema"),
+    "bedrock": lambda f: {
+        "toolSpec": _members(f, "inputSchema") | {"inputSchema": {"json": f.parameters}}
+    },
+    AI_SDK: lambda f: _members(f, "inputSchema") | f.others,
+}
+
+
+def _label(hosted: Json) -> str:
+    return str(hosted.get("name") or hosted.get("type") or ", ".join(hosted))

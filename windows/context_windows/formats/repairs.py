@@ -1,0 +1,116 @@
+"""Repairs of tools and blocks that Claude's types allow, but that its API refuses.
+
+Each stays in the history, so it would fail every later request. The rules are from the API's error
+messages in public reports.
+"""
+
+from typing import Any
+
+import msgspec
+
+from context_windows.messages.shapes import Part, compact, object_or_empty
+
+_MCP_MEMBERS = ("id", "annotations", "meta", "_meta")
+_MARKS = ("cache_control", "cacheControl", "cachePoint")
+_HOLDERS = ("content", "tool_references", "providerOptions", "providerMetadata", "anthropic")
+"""The members of a block in which further blocks or marks stand."""
+_UNIONS = ("anyOf", "oneOf", "allOf")
+_UNION_DEPTH_MAX = 16
+_SCHEMA_HOLDERS = (
+    *("function", "toolSpec", "json", "jsonSchema", "functionDeclarations", "tools"),
+    *("parametersJsonSchema", "inputSchema", "input_schema", "parameters"),
+)
+
+
+class Repairs(msgspec.Struct):
+    """Repairs the tools and blocks of a request, in their order. A copy goes on by itself."""
+
+    tool_names: frozenset[str] | None = None
+    """Of the tools in the request; None if they are not all known."""
+    added_names: frozenset[str] = frozenset()
+    """Of those that messages have defined."""
+    has_short_mark: bool = False
+
+    def repaired(self, block: Any, is_anthropics: bool, reasons: list[str]) -> Any:
+        """The block as Claude takes it; None if nothing of it is left. `is_anthropics`: it is sent
+        in Anthropic's format, with all its members. Adds to `reasons` for each change."""
+        if isinstance(block, list):
+            made = [self.repaired(each, is_anthropics, reasons) for each in block]
+            return [new for new, old in zip(made, block, strict=True) if new or not old]
+        if not isinstance(block, dict):
+            return block
+        if is_anthropics and self._is_gone(block):
+            reasons.append("a reference to a tool that the request does not have")
+            return None
+        block = {
+            name: self.repaired(each, is_anthropics, reasons) if name in _HOLDERS else each
+            for name, each in block.items()
+        }
+        if is_anthropics and block.get("type") in ("text", "image", "document"):
+            for name in [name for name in _MCP_MEMBERS if name in block]:
+                reasons.append(f"fields left out: {name}")
+                del block[name]
+        for name in _MARKS:
+            if not isinstance(mark := block.get(name), dict):
+                continue
+            if mark.get("ttl") != "1h":
+                self.has_short_mark = True
+            elif self.has_short_mark:
+                reasons.append("a cache mark of an hour behind one of 5 minutes gets 5 minutes")
+                block[name] = {**mark, "ttl": "5m"}
+        return block
+
+    def _is_gone(self, block: Part) -> bool:
+        if self.tool_names is None:
+            return False
+        tool = object_or_empty(block.get("tool")) or block  # `tool_addition`, `tool_removal`
+        if tool.get("type") == "tool_definition":
+            self.added_names |= {str(object_or_empty(tool.get("definition")).get("name"))}
+        name = str(tool.get("tool_name") or tool.get("name"))
+        is_known = name in self.tool_names or name in self.added_names
+        return tool.get("type") == "tool_reference" and not is_known
+
+
+def without_top_union(value: Any) -> Any:
+    """A tool whose schema has no `anyOf`, `oneOf` or `allOf` at its top, but the properties of all
+    branches. OpenAI refuses these too."""
+    if not isinstance(value, dict):
+        return [without_top_union(each) for each in value] if isinstance(value, list) else value
+    if value.keys().isdisjoint(_UNIONS):
+        return {n: without_top_union(v) if n in _SCHEMA_HOLDERS else v for n, v in value.items()}
+    merger = _Merger(object_or_empty(value.get("$defs") or value.get("definitions")))
+    required = merger.add(value, 0)
+    properties = {
+        name: {"anyOf": list(found.values())} if len(found) > 1 else found.popitem()[1]
+        for name, found in merger.variants.items()
+    }
+    rest = {name: value[name] for name in value if name not in (*_UNIONS, "discriminator")}
+    return rest | {"type": "object", "properties": properties, "required": sorted(required)}
+
+
+class _Merger(msgspec.Struct):
+    """Collects the properties of a schema's branches, and of theirs."""
+
+    definitions: Part
+    variants: dict[str, dict[str, Any]] = {}
+    """The different schemas of each property, by their JSON."""
+    _required: dict[int, set[str]] = {}
+    """By the `id` of a branch. Each is read once, as definitions may refer to each other."""
+
+    def add(self, schema: Part, depth: int) -> set[str]:
+        """Returns the properties that every value of the schema has."""
+        if id(schema) in self._required or depth > _UNION_DEPTH_MAX:
+            return self._required.get(id(schema), set())
+        given = schema.get("required")
+        required = set(map(str, given)) if isinstance(given, list) else set()
+        self._required[id(schema)] = required
+        for name, each in object_or_empty(schema.get("properties")).items():
+            self.variants.setdefault(name, {})[compact(each)] = each
+        defined = self.definitions.get(str(schema.get("$ref")).rpartition("/")[2])
+        for union, branches in [("allOf", [defined]), *[(n, schema.get(n)) for n in _UNIONS]]:
+            listed = branches if isinstance(branches, list) else []
+            objects = {id(each): each for each in listed if isinstance(each, dict)}
+            found = [self.add(each, depth + 1) for each in objects.values()]
+            if found:
+                required |= set.union(*found) if union == "allOf" else set.intersection(*found)
+        return required

@@ -1,0 +1,228 @@
+"""The shape that the chat templates of open models take.
+
+A template raises on, or silently drops, much that hosted APIs accept. All take this: one system
+message; a user and the model in turns, each with one text; an answer between a result and the next
+question. Some also need calls without text, one by one, or as text.
+
+Invariant: a turn changes only itself and the last turn before it, if that has the same speaker.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.turns import (
+    ASSISTANT,
+    RECEIVED_TEXT,
+    SYSTEM,
+    USER,
+    CrossesSeam,
+    LastTurn,
+    Omissions,
+    Seam,
+    Turn,
+    left_out,
+)
+from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
+from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, text_piece
+from context_windows.messages.shapes import Message, compact
+
+CONTINUE_TEXT = "[continue %s]"
+"""A user's text between the model's text and its calls. It has a call's id, because Mistral Nemo's
+template prints all tools before each message that equals the last one."""
+
+
+def for_template(
+    turns: Iterable[Turn], rules: ModelRules, seam: Seam, omitted: Omissions
+) -> list[Turn]:
+    """The turns in the template's shape. System text must stand at the beginning only."""
+    shape = _Shape(rules, seam.template_turn, omitted)
+    for turn in turns:
+        shape.add(turn)
+    seam.template_turn = shape.last()
+    return shape.turns
+
+
+class _Shape:
+    """The turns so far."""
+
+    def __init__(self, rules: ModelRules, before: LastTurn, omitted: Omissions) -> None:
+        self.turns: list[Turn] = []
+        self._before = before
+        self._rules = rules
+        self._omitted = omitted
+
+    def last(self) -> LastTurn:
+        turns = self.turns
+        return LastTurn(turns[-1].speaker, bool(turns[-1].calls)) if turns else self._before
+
+    def add(self, turn: Turn) -> None:
+        if not all(call.results for call in turn.calls):
+            self._append(turn)  # The app needs its calls and approvals as they came.
+            return
+        if turn.speaker == SYSTEM and not self._rules.system_prompt:
+            self._omitted.add_message(turn.message, "system text sent as a user's")
+            turn = _turn(USER, turn.pieces)
+        if self._rules.alternates:  # Otherwise only the calls change.
+            turn = self._joined(self._readable(turn) if turn.speaker == ASSISTANT else turn)
+        if not turn.calls:
+            self._append(turn)
+            return
+        turn, media = self._without_media(turn)
+        for step in self._steps(turn) if self._rules.tools else self._as_text(turn):
+            self._append(step)
+        if media:
+            self.add(_turn(USER, [_text(MEDIA_TEXT, media[0]), *media]))
+
+    def _readable(self, turn: Turn) -> Turn:
+        """The model's turn without reasoning that no template reads, and with a text if it has no
+        other that every format sends."""
+        pieces = []
+        for piece in turn.pieces:
+            if piece.kind == REASONING and not self._rules.reasoning_field:
+                self._omitted.add(piece, "the model takes no reasoning")
+            else:
+                pieces.append(piece)
+        if not any(piece.kind in (TEXT, CALL) for piece in pieces):
+            self._omitted.add_message(turn.message, "a note added to an answer without text")
+            return _turn(ASSISTANT, [*pieces, _text(left_out(turn.pieces), turn.pieces[-1])])
+        return turn if len(pieces) == len(turn.pieces) else _turn(ASSISTANT, pieces)
+
+    def _joined(self, turn: Turn) -> Turn:
+        """The turn with one text, and with the last turn if that has the same speaker."""
+        pieces = turn.pieces
+        if self.last() == (turn.speaker, False):
+            if not self.turns:
+                raise CrossesSeam
+            self._omitted.add_message(self.turns[-1].message, "joined to the message behind it")
+            self._omitted.add_message(turn.message, "joined to the message before it")
+            pieces = [*self.turns.pop().pieces, *pieces]
+        joined: list[Piece] = []
+        for piece in pieces:
+            if joined and joined[-1].kind == piece.kind == TEXT:
+                if piece.message is turn.message and piece is not turn.pieces[0]:
+                    self._omitted.add(piece, "joined to the text before it")
+                self._report_members(joined[-1], piece)
+                joined[-1] = _text(f"{joined[-1].text}\n\n{piece.text}", joined[-1])
+            else:
+                joined.append(piece)
+        is_same = pieces is turn.pieces and len(joined) == len(pieces)
+        return turn if is_same else _turn(turn.speaker, joined)
+
+    def _report_members(self, *texts: Piece) -> None:
+        """Report what texts lose when they are written again, such as a speaker's name."""
+        for piece in texts:
+            if piece.original is not None:
+                self._omitted.add_lost_members(piece.message, [piece], "")
+
+    def _without_media(self, turn: Turn) -> tuple[Turn, list[Piece]]:
+        """The turn with results of text alone, and their media."""
+        pieces, media = [], []
+        for piece in turn.pieces:
+            for result in piece.results:
+                text, found = text_and_media(result)
+                if found:
+                    self._omitted.add(result, "media of a result sent in a user's message")
+                    piece = replace(piece, results=(_with_text(result, text),))
+                    media += found
+            pieces.append(piece)
+        return (_turn(ASSISTANT, pieces) if media else turn), media
+
+    def _steps(self, turn: Turn) -> Iterator[Turn]:
+        """A turn with calls, in as many messages as the template needs to print all of it."""
+        rules = self._rules
+        texts = [piece for piece in turn.pieces if piece.kind == TEXT]
+        if texts and not rules.text_with_calls:
+            for piece in texts:
+                self._omitted.add(piece, "text beside a call sent in a message of its own")
+            yield _turn(ASSISTANT, [_text("\n\n".join(each.text for each in texts), texts[0])])
+            if not rules.text_before_calls:
+                yield _turn(USER, [_text(CONTINUE_TEXT % turn.calls[0].call_id, texts[0])])
+            turn = _turn(ASSISTANT, [piece for piece in turn.pieces if piece.kind != TEXT])
+        is_signed = rules.may_be_hosted and any(piece.signature for piece in turn.pieces)
+        if rules.parallel_calls or len(turn.calls) == 1 or is_signed:
+            yield self._in_order(turn)
+            return
+        first = turn.calls[0]
+        yield _turn(ASSISTANT, [*(piece for piece in turn.pieces if piece.kind != CALL), first])
+        for call in turn.calls[1:]:
+            self._omitted.add_message(
+                call.message, "a parallel call sent in a message of its own", call.position
+            )
+            yield _turn(ASSISTANT, [call])
+
+    def _in_order(self, turn: Turn) -> Turn:
+        """The turn with its results in the order of their calls: most templates print no ids."""
+        results = [result for call in turn.calls for result in call.results]
+        for result, came in zip(results, turn.results, strict=False):
+            if result is not came:
+                self._omitted.add_message(result.message, "sent in the order of the calls")
+        return replace(turn, results=results)
+
+    def _as_text(self, turn: Turn) -> Iterator[Turn]:
+        """A turn with calls, for a template that knows none."""
+        said, results = [], []
+        for piece in turn.pieces:
+            if piece.kind == TEXT:
+                said.append(piece.text)
+            for result in piece.results:
+                self._omitted.add(piece, "a call sent as text: the request has no tools")
+                self._omitted.add(result, "a result sent as text: the request has no tools")
+                value = piece.value if isinstance(piece.value, str) else compact(piece.value or {})
+                said.append(f"[call of {piece.name}] {value}")
+                kind = "error" if result.is_error else "result"
+                results.append(f"[{kind} of {piece.name}] {text_and_media(result)[0]}")
+        first = turn.calls[0]
+        others = [piece for piece in turn.pieces if piece.kind not in (TEXT, CALL)]
+        yield _turn(ASSISTANT, [*others, _text("\n\n".join(said), first)])
+        yield _turn(USER, [_text("\n\n".join(results), first.results[0])])
+
+    def _append(self, turn: Turn) -> None:
+        turns = self.turns
+        if turn.speaker == USER and self.last().has_calls:
+            self._omitted.add_message(turn.message, "an answer to the results added before it")
+            turns.append(_turn(ASSISTANT, [_text(RECEIVED_TEXT, turn.pieces[0])]))
+        if _is_rewritten(turn.message):
+            # Steps of a UI message that stay as they came are written together, behind it.
+            position = len(turns) - 1
+            while position >= 0 and _is_step_of(turns[position], turn):
+                turns[position] = _turn(ASSISTANT, turns[position].pieces)
+                position -= 1
+        turns.append(turn)
+
+
+_REWRITTEN = {"format": "parts"}
+"""The source of a message that no dialect can return as it came."""
+
+
+def _turn(speaker: str, pieces: Sequence[Piece]) -> Turn:
+    """A turn that is written from its pieces."""
+    messages = {id(piece.message): _rewritten(piece.message) for piece in pieces}
+    pieces = [replace(piece, message=messages[id(piece.message)]) for piece in pieces]
+    calls = [piece for piece in pieces if piece.kind == CALL]
+    results = [result for call in calls for result in call.results]
+    return Turn(speaker, pieces[0].message, pieces, calls, results)
+
+
+def _rewritten(message: Message) -> Message:
+    return message if _is_rewritten(message) else {**message, "source": _REWRITTEN}
+
+
+def _is_rewritten(message: Message) -> bool:
+    return message.get("source") is _REWRITTEN
+
+
+def _is_step_of(earlier: Turn, turn: Turn) -> bool:
+    is_same = earlier.message["parts"] is turn.message["parts"]
+    return is_same and earlier.speaker == ASSISTANT and not _is_rewritten(earlier.message)
+
+
+def _text(text: str, place: Piece) -> Piece:
+    """A text that is reported at the position of another piece."""
+    return text_piece(text, place.message, place.position)
+
+
+def _with_text(result: Piece, text: str) -> Piece:
+    part = {"type": "tool_result"}
+    return replace(result, part=part, message=_rewritten(result.message), value=text, original=None)

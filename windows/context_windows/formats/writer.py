@@ -1,0 +1,440 @@
+"""Writes a window for a provider, and goes on where it stopped when the window has grown.
+
+    writer = begin("anthropic", "claude-opus-4-5", instructions="Be brief.")
+    step = writer.write(messages)
+    # The request is step.settled, and then step.rest.
+    later = step.writer.write([*messages[step.settled_messages :], new])
+    # The request is step.settled, later.settled, and then later.rest.
+
+The caller's duties:
+1. Keep `Step.settled` and `Step.writer`. Give that writer the messages behind the settled ones.
+2. Begin again if a settled message changes, or an argument of `begin`.
+3. Begin again if `write` returns None. The first call must then get at least all messages that
+   were given so far. A writer from `begin` never returns None.
+
+A large window can be given in slices. After None, or if nothing was settled, double the slice.
+
+`write_history` and `trace_history` write the messages of a history in the format of an SDK, each
+with the seq that it comes from.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from itertools import groupby
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from context_windows.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
+from context_windows.formats.arrangement import Target, arrange
+from context_windows.formats.dialects import anthropic
+from context_windows.formats.intake import Intake, Measure, Taken, as_model_reads
+from context_windows.formats.preamble import (
+    app_names,
+    count_marks,
+    instructions_message,
+    take_instructions,
+    write_tools,
+)
+from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
+from context_windows.formats.repairs import Repairs, without_top_union
+from context_windows.formats.turns import (
+    Arrangement,
+    ChangesWindow,
+    Counts,
+    CrossesSeam,
+    Entry,
+    Omissions,
+    Room,
+    Seam,
+    Turn,
+    find_seams,
+    first_held,
+    limit_marks,
+)
+from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
+from context_windows.messages.rewrites import Rewrite
+from context_windows.messages.shapes import FormatError, Message, compact
+
+
+class ProviderWindow(NamedTuple):
+    """What a provider's client takes.
+
+    `body` holds the client's own arguments, such as `system` and `messages`. `omitted` names all
+    that is left out, changed or added: `[{"seq", "part", "why"}]`, `part` being the position in the
+    message, or None.
+    A model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
+    """
+
+    body: dict[str, Any]
+    omitted: list[dict[str, Any]]
+    waits_for: Sequence[str] = ()
+    """Ids of the calls at the end that have no result yet, as the body has them."""
+    waiting_calls: Sequence[dict[str, Any]] = ()
+    """The same calls as the app runs and answers them: `{"id", "name", "input"}`. Where a provider
+    takes no such id or name, the body has another."""
+    ends_with: str = ""
+    """Who speaks last, but for system text behind it: "user" (also by results), "assistant",
+    "system" if there is nothing else, or ""."""
+
+
+class Written(msgspec.Struct, frozen=True):
+    """A part of a request. It may share objects with the messages, so it must not be changed."""
+
+    members: dict[str, Any] = {}
+    """Members of the request other than its list, such as `system` and `tools`. Each is in one
+    part of a request only."""
+    elements: list[Any] = []
+    """Of the list that `Writer.list_name` names."""
+    omitted: list[dict[str, Any]] = []
+    """As in `ProviderWindow`."""
+
+
+class Step(msgspec.Struct, frozen=True):
+    """What one call of `Writer.write` adds to a request."""
+
+    writer: "Writer"
+    """It stands behind the settled messages."""
+    settled_messages: int
+    """How many of the given messages are settled. The last one never is."""
+    settled: Written
+    """It follows what earlier steps have settled. It may have members though no message is
+    settled."""
+    rest: Written
+    """The end of the request. The next step replaces it."""
+    waits_for: Sequence[str] = ()
+    waiting_calls: Sequence[dict[str, Any]] = ()
+    ends_with: str = ""
+    """These three are of the whole request, as in `ProviderWindow`."""
+
+
+class _Run(msgspec.Struct):
+    """The messages between two seams, written but for the limit of cache marks."""
+
+    writer: "Writer"
+    """It stands behind them."""
+    arranged: Arrangement
+    body: dict[str, Any]
+    omitted: Omissions
+
+
+class _Saved(msgspec.Struct, array_like=True):
+    """A writer without what `begin` gives it, and with a checksum in place of `Seam.calls`."""
+
+    rewrites: tuple[Rewrite, ...]
+    seam: Seam
+    calls_checksum: int
+    room: Room
+    repairs: Repairs
+    taken: Taken | None
+    unplaced: frozenset[Entry]
+
+
+class Writer(msgspec.Struct, frozen=True):
+    """A position in a window, with what later messages depend on. It never changes, so it can be
+    used any number of times."""
+
+    _target: Target
+    _measure: Measure
+    _seam: Seam
+    _room: Room
+    _repairs: Repairs
+    _taken: Taken | None = None
+    _instructions: Message | None = None
+    """Until they are settled."""
+    _tools: Written | None = None
+    """Until the first step."""
+    _unplaced: frozenset[Entry] = frozenset()
+    """Entries of `omitted` for summaries, which have no seq. They stand last, and each once."""
+
+    @property
+    def format(self) -> str:
+        return self._target.format
+
+    @property
+    def list_name(self) -> str:
+        """The member of the request that has the elements."""
+        return LISTS.get(self.format, "messages")
+
+    @property
+    def size_bytes(self) -> int:
+        """An estimate of the memory that a step's writer keeps."""
+        sources = self._taken.citations.size_bytes if self._taken else 0
+        instructions = len(compact(self._instructions)) if self._instructions else 0
+        return 1500 + self._seam.size_bytes + sources + instructions
+
+    def saved(self) -> bytes | None:
+        """The position behind a settled message, for `restored`. None if it has words of a
+        message: the titles and texts of documents."""
+        if self._taken and self._taken.citations.has_sources:
+            return None
+        saved = _Saved(
+            self._target.rewrites,
+            replace(self._seam, calls=Counts()),
+            self._seam.calls.checksum(),
+            self._room,
+            replace(self._repairs, tool_names=None),
+            self._taken,
+            self._unplaced,
+        )
+        return msgspec.msgpack.encode(saved)
+
+    def restored(self, packed: bytes, call_ids: Iterable[str]) -> "Writer | None":
+        """This writer from `begin`, moved to a position that one with the same arguments has
+        `saved`. `call_ids` are those of the calls before it; None if the writer saw others."""
+        saved = msgspec.msgpack.decode(packed, type=_Saved)
+        if saved.calls_checksum:
+            saved.seam.calls = Counts().plus(call_ids)
+        if saved.seam.calls.checksum() != saved.calls_checksum:
+            return None
+        target = self._target._replace(rewrites=saved.rewrites)
+        repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
+        state = saved.seam, saved.room, repairs, saved.taken
+        return Writer(target, self._measure, *state, _unplaced=saved.unplaced)
+
+    def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
+        """Write the messages from this position on. Only the first `settle_max` may be settled.
+        None if they change what is settled."""
+        last = max(0, len(messages) - 1)
+        last = last if settle_max is None else min(last, settle_max)
+        if self.format == PARTS:
+            settled, rest = list(messages[:last]), list(messages[last:])
+            return Step(self, last, Written({}, settled), Written({}, rest))
+        if self.format in _WITH_MARKS:
+            last = min(last, first_held(messages, self._room))
+        for position in find_seams(messages, last):
+            try:
+                run = self._run(messages[:position])
+                if run.arranged.seam.is_firm and run.arranged.seam.has_begun:
+                    return self._step(position, run, run.writer._run(messages[position:]))
+            except ChangesWindow:
+                break
+            except CrossesSeam:
+                continue
+        try:
+            return self._step(0, None, self._run(messages))
+        except CrossesSeam:
+            return None
+
+    def _run(self, messages: Sequence[Message]) -> _Run:
+        """Convert messages as if the window ended with them. Raises `CrossesSeam`."""
+        target, seam, omitted = self._target, copy(self._seam), Omissions()
+        messages = as_model_reads(messages, target, seam, omitted)
+        repairs = copy(self._repairs)
+        intake = Intake(target, self._taken, omitted, self._measure, repairs)
+        if self._instructions:
+            intake.add(self._instructions)
+        for message in messages:
+            intake.add(message)
+        if intake.rewrites is not target.rewrites:
+            target = target._replace(rewrites=intake.rewrites)
+        arranged = arrange(intake.messages, target, seam, omitted)
+        field = take_instructions(arranged) if target.format == "openai-responses" else {}
+        body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
+        writer = Writer(target, self._measure, seam, self._room, repairs, intake.taken())
+        return _Run(writer, arranged, body, omitted)
+
+    def _step(self, count: int, settling: _Run | None, end: _Run) -> Step:
+        """The step that settles the `count` messages of `settling`. Raises `CrossesSeam`."""
+        room, marked = self._room, settling.arranged.marked if settling else ()
+        if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
+            room = limit_marks(room, marked, end.arranged.marked)
+        if settling:
+            settled, unplaced = self._written(settling)
+            writer = replace(settling.writer, _room=room, _unplaced=unplaced)
+        else:
+            settled, writer = Written(), replace(self, _tools=None)
+        if tools := self._tools:
+            members, omitted = settled.members | tools.members, tools.omitted + settled.omitted
+            settled = Written(members, settled.elements, omitted)
+        rest, unplaced = writer._written(end)
+        if unplaced:
+            rest.omitted.extend(_listed(sorted(unplaced, key=str)))
+        waits_for = [call.call_id for call in end.arranged.waiting]
+        calls = [_for_app(call, self._target) for call in end.arranged.waiting]
+        ends_with = end.arranged.seam.ends_with
+        return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
+
+    def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
+        """What a run from this position adds to the request, and all entries without a seq. The
+        others stand in the order of their messages, which does not depend on the seams."""
+        elements = run.body.pop(self.list_name)
+        members = {} if self._seam.has_begun else run.body
+        if not (entries := run.omitted.entries()):
+            return Written(members, elements), self._unplaced
+        unplaced = {each for each in entries if each[0] is None and not each[3]}
+        placed = sorted((e for e in entries if e not in unplaced), key=lambda each: each[0] or 0)
+        return Written(members, elements, _listed(placed)), self._unplaced | unplaced
+
+
+_WITH_MARKS = ("anthropic", "bedrock")
+"""Formats whose dialects report cache marks."""
+
+
+def begin(
+    format: str,
+    model: str | None = None,
+    rewrites: tuple[Rewrite, ...] = (),
+    *,
+    instructions: Any = None,
+    tools: Any = None,
+    measure: Measure = lambda _: 0,
+    alias: str | None = None,
+) -> Writer:
+    """A writer at the beginning of a window with these `rewrites`, for the provider of `model`.
+    `instructions` and `tools` are the settings as they were given. Without `measure`, no file has
+    too many pixels or pages. `alias` is the app's name for `model`. Raises `FormatError` for an
+    unknown format."""
+    if format == PARTS:
+        return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
+    find_dialect(format)
+    rules = find_rules(format, model or "")
+    renamed = app_names(tools or [], format)
+    target = Target(rules, rules.model, rewrites, format, alias=alias, app_names=renamed)
+    omitted = Omissions()
+    repairs = Repairs()
+    if tools and (target.is_claude or target.model.startswith("gpt")):
+        tools = _repaired_tools(tools, target, repairs, omitted)
+    of_tools = write_tools(tools, format, omitted) if tools and rules.tools else {}
+    if format == "bedrock" and tools is not None and not of_tools:  # Calls need a `toolConfig`.
+        target = target._replace(rules=replace(rules, tools=False))
+    if format == "anthropic" and tools is not None:
+        names = [tool.get("name") for tool in of_tools.get("tools", ())]
+        repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.
+    for position in range(len(tools) if tools and not rules.tools else 0):
+        omitted.add_tool(position, "the model takes no tools")
+    room = Room(max(0, CACHE_MARKS_MAX - count_marks(of_tools)))
+    first = instructions_message(instructions) if instructions else None
+    written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
+    return Writer(target, measure, Seam(), room, repairs, _instructions=first, _tools=written)
+
+
+def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omissions) -> Any:
+    made = []
+    for position, tool in enumerate(tools.values() if isinstance(tools, dict) else tools):
+        flat = without_top_union(tool)
+        reasons = [] if flat == tool else ["the union at the top of its schema is one object"]
+        made.append(repairs.repaired(flat, False, reasons) if target.is_claude else flat)
+        for why in reasons:
+            omitted.add_tool(position, why)
+    return dict(zip(tools, made, strict=True)) if isinstance(tools, dict) else made
+
+
+def write_window(
+    messages: Sequence[Message], format: str, *arguments: Any, **settings: Any
+) -> ProviderWindow:
+    """The messages of a whole window as a provider accepts them. The other arguments are those of
+    `begin`."""
+    writer = begin(format, *arguments, **settings)
+    step = writer.write(messages, settle_max=0)
+    assert step is not None
+    settled, rest = step.settled, step.rest
+    body = {**rest.members, writer.list_name: rest.elements, **settled.members}
+    omitted = settled.omitted + rest.omitted
+    return ProviderWindow(body, omitted, step.waits_for, step.waiting_calls, step.ends_with)
+
+
+def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
+    return [
+        {"seq": seq, "part": part, "why": why} | ({"setting": setting} if setting else {})
+        for seq, part, why, setting in entries
+    ]
+
+
+def _for_app(call: Piece, target: Target) -> dict[str, Any]:
+    pieces = to_pieces({**call.message, "parts": [call.part]})
+    stored = next(piece for piece in pieces if piece.kind == CALL)
+    value = anthropic.input_object(stored.value)
+    name = target.app_names.get(stored.name, stored.name)
+    return {"id": stored.call_id, "name": name, "input": value}
+
+
+# --- histories -----------------------------------------------------------------------------------
+
+
+class Traced(NamedTuple):
+    """A message in the format of an SDK."""
+
+    origin: Message
+    """The stored message that it comes from; the first one if several became one."""
+    message: Any
+
+
+def write_history(messages: Sequence[Message], format: str) -> list[Any]:
+    """The messages as their clients wrote them. One that came in another format is derived: it may
+    become several, and several may become one. An erased one becomes none."""
+    return [each.message for each in trace_history(messages, format)]
+
+
+def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
+    """`write_history`, with the origin of each message."""
+    if format == PARTS:
+        return [Traced(message, message) for message in messages]
+    messages = [message for message in messages if not message.get("erased")]
+    found = [Traced(message, shown_original(message, format)) for message in messages]
+    if all(each.message is not None for each in found):
+        return found
+    target = Target(HISTORY, tool_names=_tool_names(messages))
+    written: list[Traced] = []
+    names = Seam().names  # Ids stay unique across the groups.
+    for is_foreign, run in groupby(found, lambda each: each.message is None):
+        if is_foreign:
+            arranged = arrange([each.origin for each in run], target, Seam(), Omissions())
+            for turns in _by_message(arranged.turns):
+                seam = Seam()
+                seam.names = names
+                written += _derived(Arrangement(turns, seam), format)
+                names = seam.names
+        else:
+            written += run
+    return written
+
+
+def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
+    """The names of the called tools by call id."""
+    pieces = (piece for message in messages for piece in to_pieces(message))
+    return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
+
+
+def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
+    """The turns in groups. The steps of one message stay together."""
+    group: list[Turn] = []
+    for turn in turns:
+        if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
+            yield group
+            group = []
+        group.append(turn)
+    if group:
+        yield group
+
+
+def _said(turn: Turn) -> list[Piece]:
+    return turn.pieces or turn.calls
+
+
+def _derived(arranged: Arrangement, format: str) -> Iterator[Traced]:
+    """One group of turns in the format. Results have their own origins."""
+    speaker = _said(arranged.turns[0])[0].message
+    results = [result for turn in arranged.turns for result in turn.results]
+    body = find_dialect(format).build_body(arranged, HISTORY, Omissions())
+    for message in body[LISTS.get(format, "messages")]:
+        origin = speaker
+        if format == "ai-sdk":  # A UI message has its results and its metadata inside.
+            if origin["metadata"]:
+                message.setdefault("metadata", origin["metadata"])
+        elif results and (call_id := _answered_call(message, format)) is not None:
+            result = next((each for each in results if each.call_id == call_id), results[0])
+            origin = result.message
+            results = [each for each in results if each is not result]
+        yield Traced(origin, message)
+
+
+def _answered_call(message: dict[str, Any], format: str) -> str | None:
+    """The id of the call, if the message begins with a result."""
+    try:
+        role, parts = DIALECTS[format].parse_message(message)
+    except FormatError:
+        return None
+    pieces = to_pieces({"seq": None, "role": role, "parts": parts, "metadata": {}})
+    return pieces[0].call_id if pieces and pieces[0].kind == RESULT else None

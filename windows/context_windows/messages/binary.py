@@ -1,0 +1,103 @@
+"""Separates binary data in a part from its text: encrypted reasoning, signatures, and media in the
+output of a tool that the provider ran.
+
+Their base64 is no text for a model. Media cost their rate, and encrypted content about a fifth of
+its length. The arguments of a call stay text, because a model gets them as such.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from context_windows.messages.file_stubs import base64_chars
+from context_windows.messages.media import GENERATED_IMAGE, is_media_block
+from context_windows.messages.parts import OUTPUT_FIELDS
+from context_windows.messages.shapes import Part
+
+ENCRYPTED_FIELDS: Final = frozenset(
+    [
+        *("encrypted_content", "encryptedContent", "reasoningEncryptedContent"),
+        *("redactedData", "redacted_content", "redactedContent"),
+    ]
+)
+_ENCRYPTED_TYPES = ("redacted_thinking", "reasoning.encrypted")
+SIGNATURE_FIELDS: Final = frozenset({"signature", "thoughtSignature", "thought_signature"})
+INPUT_FIELDS: Final = frozenset({"input", "args", "arguments"})
+
+
+_HINTS = (
+    "ncrypted",
+    "redacted",
+    "ignature",
+    *(
+        f'"type":"{name}'
+        for name in ("image", "input_", "audio", "video", "file", "doc", "media", "computer_")
+    ),
+)
+
+
+@dataclass(slots=True)
+class Separated:
+    """A part without its binary data, the media in it, and the length of encrypted content."""
+
+    text: Part = field(default_factory=dict)
+    media: list[Part] = field(default_factory=list)
+    encrypted_chars: int = 0
+    signature_chars: int = 0
+
+
+def sent_reasoning(part: Mapping[str, Any]) -> str | None:
+    """The text that a model gets back with reasoning, besides encrypted content. None if the part
+    has neither in a known place."""
+    text = part.get("thinking", part.get("text"))
+    if isinstance(text, str):
+        return text
+    return "" if part.get("encrypted_content") else None  # OpenAI's `summary` is for people.
+
+
+def may_have_binary(json: str) -> bool:
+    """Whether compact JSON may contain binary data. A quick check; false positives are possible."""
+    return any(hint in json for hint in _HINTS)
+
+
+def separate(part: Mapping[str, Any]) -> Separated:
+    """Separate the binary data of a part from its text."""
+    found = Separated()
+    for name, value in part.items():
+        in_output = name in OUTPUT_FIELDS
+        if name in INPUT_FIELDS:
+            found.text[name] = value
+        elif not _take(found, value, in_output, part.get("type"), name):
+            found.text[name] = _without_binary(found, value, in_output)
+    return found
+
+
+def _without_binary(found: Separated, value: Any, in_output: bool) -> Any:
+    if isinstance(value, list):
+        kept = (each for each in value if not _take(found, each, in_output))
+        return [_without_binary(found, each, in_output) for each in kept]
+    if not isinstance(value, dict):
+        return value
+    return {
+        name: _without_binary(found, each, in_output)
+        for name, each in value.items()
+        if not _take(found, each, in_output, value.get("type"), name)
+    }
+
+
+def _take(found: Separated, value: Any, in_output: bool, owner: Any = None, name: str = "") -> bool:
+    """Add a value to `found` if it is binary. A member has a `name`, in an object of the type
+    `owner`."""
+    if in_output and isinstance(value, dict) and is_media_block(value):
+        found.media.append(value)
+    elif not isinstance(value, str):
+        return False
+    elif name in ENCRYPTED_FIELDS or (name == "data" and owner in _ENCRYPTED_TYPES):
+        found.encrypted_chars += base64_chars(value)
+    elif name in SIGNATURE_FIELDS and not in_output:
+        found.signature_chars += base64_chars(value)
+    elif name == "result" and owner == GENERATED_IMAGE:
+        found.media.append({"type": "image_url", "image_url": value})
+    else:
+        return False
+    return True

@@ -1,0 +1,165 @@
+"""Finds the files in the JSON of a request, before it is parsed.
+
+    for found in find_files(body, rest_bytes_max):
+        if found is not None:
+            ...    # body[found.start : found.end] is the base64 of b"".join(found.content)
+
+A file is long base64, wherever it stands: no format needs code of its own, and a parser never sees
+more than the rest. Whether a model gets it as a file or as text is decided later (`file_members`).
+
+Invariant: `file_stubs.written` gives back the same string. Other base64 is not found.
+"""
+
+import re
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Generator, Iterator
+from functools import cache
+from string import ascii_letters, digits
+from typing import Final, NamedTuple
+
+from context_windows.messages.file_stubs import BEGINNING_CHARS, TO_STANDARD, Spelling
+from context_windows.messages.media import detect_mime
+
+MEDIA_CHARS_MIN: Final = 16 << 10
+"""Length of base64 from which media is stored as a file."""
+
+OTHER_CHARS_MIN: Final = 128 << 10
+"""The same for other base64. Agents have signatures and encrypted reasoning in most steps."""
+
+SLICE_CHARS: Final = 64 << 10
+"""Length of the base64 that is decoded in one step, in about 0.3 ms."""
+
+_PROBE_STEP = MEDIA_CHARS_MIN // 2
+_ALPHABET = f"{ascii_letters}{digits}+/-_".encode()
+_ESCAPES = {
+    rb"\/": b"/",
+    rb"\u002f": b"/",
+    rb"\u002F": b"/",
+    rb"\u002b": b"+",
+    rb"\u002B": b"+",
+    rb"\n": b"",
+    rb"\r": b"",
+}
+"""PHP and Swift escape a slash, .NET a plus sign, and Gson an equals sign."""
+_CHAR = rb"(?>[\w+/-]|\\/|\\u002[bBfF])"
+_DENSE = re.compile(rb"[\w+/\\-]{512}")
+_WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHAR, _CHAR, _CHAR))
+_RUN = re.compile(rb"(?>[\w+/-]++|\\/|\\u002[bBfF])*+")
+_PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
+_FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
+
+
+class InlineFile(NamedTuple):
+    """Base64 at the positions [start, end) of a JSON text."""
+
+    start: int
+    end: int
+    beginning: str
+    """As in a stub."""
+    spelling: Spelling
+    content: list[bytes]
+
+
+def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
+    """The files in order, and None after each step of work. It gives up where more than
+    `rest_bytes_max` are no files."""
+    position, file_bytes = 0, 0
+    probe = _PROBE_STEP
+    while probe < len(json) and position - file_bytes <= rest_bytes_max:
+        if not _DENSE.match(json, probe):
+            probe += _PROBE_STEP
+            continue
+        since = max(position, probe - _PROBE_STEP)
+        dense = position
+        if since > position or not _DENSE.match(json, position):
+            dense = since + len(json[since:probe].rstrip(_ALPHABET + b"\\"))
+        start = _end(_WORDS, json, dense)
+        end, file = yield from _read(json, start)
+        yield file
+        file_bytes += end - start if file else 0
+        position = max(end, dense + 1)
+        probe = position + _PROBE_STEP
+
+
+def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
+    """The end of the base64 that begins at `start`, and its file if it is one."""
+    first_line = _FIRST_LINE.match(json, start)
+    line_chars = len(_unescaped(first_line[1])) if first_line else 0
+    spelling = Spelling()
+    if first_line and line_chars % 4 == 0:
+        spelling = Spelling(line_chars=line_chars, has_returns=bool(first_line[2]))
+    content, end, beginning, rest = [], start, b"", b""
+    is_standard = is_url_safe = False
+    for end, text in _lines(json, start, spelling) if spelling.line_chars else _run(json, start):  # noqa: B007
+        beginning += text[: BEGINNING_CHARS - len(beginning)]
+        is_standard = is_standard or b"+" in text or b"/" in text
+        is_url_safe = is_url_safe or b"-" in text or b"_" in text
+        text = rest + (text.translate(TO_STANDARD) if is_url_safe else text)
+        whole = len(text) - len(text) % 4
+        content.append(a2b_base64(text[:whole]))
+        rest = text[whole:]
+        yield None
+    if len(rest) == 1 or (is_standard and is_url_safe):
+        return end, None
+    if rest:
+        content.append(a2b_base64(rest + b"=="))
+        if not b2a_base64(content[-1]).startswith(rest):
+            return end, None  # Its last character has bits that no encoder sets.
+        padding = _PADDING.match(json, end)
+        if padding and padding.lastindex == 4 - len(rest):
+            end = padding.end()
+        else:
+            spelling = spelling._replace(is_padded=False)
+    chars = sum(map(len, content)) * 4 // 3
+    if chars < MEDIA_CHARS_MIN or (chars < OTHER_CHARS_MIN and not _is_media(beginning)):
+        return end, None
+    spelling = spelling._replace(is_url_safe=is_url_safe)
+    return end, InlineFile(start, end, beginning.decode(), spelling, content)
+
+
+def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
+    """Base64 without line breaks and padding, in slices, each with its end in the JSON."""
+    start = position
+    while True:
+        # The slices grow, because a run may be only a word.
+        text = json[position : position + min(SLICE_CHARS, 256 + 4 * (position - start))]
+        if text.translate(None, _ALPHABET):  # Ten times faster than the pattern.
+            text = text[: _end(_RUN, text, 0)]
+        if not text:
+            return
+        position += len(text)
+        yield position, _unescaped(text)
+
+
+def _lines(json: bytes, position: int, spelling: Spelling) -> Iterator[tuple[int, bytes]]:
+    """As `_run`, for lines of equal length."""
+    full_lines, last_line = _line_patterns(spelling.line_chars, spelling.has_returns)
+    while (end := _end(full_lines, json, position)) > position:
+        yield end, _unescaped(json[position:end])
+        position = end
+    end = _end(last_line, json, position)
+    yield end, _unescaped(json[position:end])
+
+
+@cache
+def _line_patterns(chars: int, has_returns: bool) -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
+    line_break = rb"\\r\\n" if has_returns else rb"\\n"
+    full_lines = rb"(?>%b{%d}+%b(?=%b)){0,128}+" % (_CHAR, chars, line_break, _CHAR)
+    return re.compile(full_lines), re.compile(rb"%b{0,%d}+" % (_CHAR, chars))
+
+
+def _end(pattern: re.Pattern[bytes], json: bytes, start: int) -> int:
+    match = pattern.match(json, start)
+    return match.end() if match else start
+
+
+def _unescaped(text: bytes) -> bytes:
+    if b"\\" in text:
+        for escape, character in _ESCAPES.items():
+            text = text.replace(escape, character)
+    return text
+
+
+def _is_media(beginning: bytes) -> bool:
+    """By the content alone, so that a file is one in all formats."""
+    return bool(detect_mime(beginning.translate(TO_STANDARD).decode(), ""))

@@ -1,0 +1,335 @@
+"""Divides a tool's output into text and media. Writers and the counter both use this, so that
+base64 is either sent and counted as media, or sent and counted as text.
+
+    rest, media = split_media({"title": "Home", "image": "data:image/png;base64,iVBORw0KGgo…"})
+    rest    # {"title": "Home", "image": "[image 1]"}
+    media   # [{"type": "file", "mediaType": "image/png", "data": "iVBORw0KGgo…"}]
+
+Media are a data URL, base64 with its media type in the same object (the Model Context Protocol's
+images, audio and embedded resources), and base64 that begins like a common image or a PDF. They may
+stand at any depth, in JSON that is a string, and inside a longer text.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from context_windows.messages.file_stubs import with_notes
+from context_windows.messages.media import (
+    BINARY_TYPES,
+    DATA_FIELDS,
+    GENERATED_IMAGE,
+    IMAGE_STARTS,
+    MIME_FIELDS,
+    PDF_START,
+    file_part,
+    is_empty_file,
+    is_media_block,
+    media_kind,
+    parse_media,
+    stated_mime,
+)
+from context_windows.messages.parts import (
+    CALL_AND_RESULT,
+    COSTLY_SEQ,
+    MEDIA,
+    NO_OUTPUT,
+    PLACEHOLDER_TEXT,
+    RESULT,
+    TEXT,
+    Piece,
+    output_field,
+    part_kind,
+    read_part,
+    text_piece,
+    without_thoughts,
+)
+from context_windows.messages.shapes import Part, as_text, compact
+
+MEDIA_TEXT = "[media of the tool results above]"
+"""Stands with media that results cannot hold, and in a result that was nothing else."""
+
+IN_TEXT_CHARS_MIN: Final = 1000
+"""Shorter base64 inside a longer text stays text, such as an icon in a style sheet that a model
+edits."""
+
+DATA_CHARS_MIN: Final = 32
+"""Minimum length of base64 that is a whole value. No file is shorter, but a name may be."""
+
+DEPTH_MAX: Final = 64
+"""Deeper values stay text. JSON in a string has no other limit."""
+
+_BEGINNINGS = (*IMAGE_STARTS, PDF_START)
+_HINTS = [
+    (letter, [hint for hint in (";base64,", *MIME_FIELDS, *_BEGINNINGS) if letter in hint])
+    for letter in ";T_R/"
+]
+"""Each has one of these letters. A search for one letter is many times faster."""
+
+_HEADER = r"data:[\w.+-]{1,64}/[\w.+-]{1,128}(?:;[\w.+-]{1,32}=[^;,\s]{0,128}){0,4};base64,"
+_START = f"(?:{_HEADER}|(?={'|'.join(_BEGINNINGS)}))"
+_WHOLE = re.compile(rf"{_START}[\w+/\r\n-]{{{DATA_CHARS_MIN},}}+=*+\s*+", re.ASCII)
+_IN_TEXT = re.compile(rf"(?<![\w+/]){_START}([\w+/]{{{IN_TEXT_CHARS_MIN},}}+=*+)", re.ASCII)
+
+
+class Split(NamedTuple):
+    """A tool's output without its media, and the media."""
+
+    rest: Any
+    """The output in its own shape, with a label such as `[image 1]` in place of each file."""
+    media: list[Part]
+    """The files as parts, each once. Empty if `rest` is the output itself."""
+
+
+def contents(result: Piece) -> str | list[Piece]:
+    """A result's output as text, or as text and media if media is in it. Never blank. The counter
+    counts what this returns."""
+    value = result.value
+    if isinstance(value, str) and not may_hold_media(value):
+        return value if value and not value.isspace() else NO_OUTPUT
+    if value is None or value in ([], {}):
+        return NO_OUTPUT
+    if _is_content(value):
+        value = [value]  # as OpenAI has the screenshot of a computer
+    if isinstance(value, list) and all(map(_is_content, value)):
+        pieces = [made for part in value for made in _content(part, result)]
+    else:
+        pieces = _output_pieces(value, result)
+    if all(piece.kind == TEXT for piece in pieces):
+        return "\n".join(piece.text for piece in pieces) or NO_OUTPUT
+    return pieces
+
+
+def text_and_media(result: Piece) -> tuple[str, list[Piece]]:
+    """A result's output for providers whose results hold text only."""
+    found = contents(result)
+    if isinstance(found, str):
+        return found, []
+    text = "\n".join(piece.text for piece in found if piece.kind == TEXT)
+    return text or MEDIA_TEXT, [piece for piece in found if piece.kind != TEXT]
+
+
+def may_hold_media(text: str) -> bool:
+    """Whether a text or JSON may contain media. A quick check; false positives are possible."""
+    if len(text) >= DATA_CHARS_MIN:
+        for letter, hints in _HINTS:
+            if letter in text:
+                for hint in hints:
+                    if hint in text:
+                        return True
+    return False
+
+
+def split_media(output: Any) -> Split:
+    """Take the media out of a tool's output."""
+    if not may_hold_media(as_text(output)):
+        return Split(output, [])
+    found = _Found()
+    rest = found.without_media(output, 0)
+    return Split(rest if found.media else output, found.media)
+
+
+def image_spans(text: str) -> list[tuple[int, int]]:
+    """The positions of the images inside a text. The writers send each as an image, but only if it
+    is whole."""
+    if not any(start in text for start in IMAGE_STARTS):
+        return []
+    found = filter(_is_whole, _IN_TEXT.finditer(text))
+    return [match.span() for match in found if match[1].startswith(IMAGE_STARTS)]
+
+
+def _is_whole(file: re.Match[str]) -> bool:
+    """A provider refuses the whole request for a file that a tool has cut off."""
+    return len(file[1]) % 4 == 0 and not file.string.startswith(("..", "…", "["), file.end())
+
+
+def _is_content(part: Any) -> bool:
+    """Whether a value is a text or a file in the shape of an SDK. Ordinary JSON has such types too,
+    as in a list of files."""
+    if not isinstance(part, dict) or not isinstance(part.get("type"), str):
+        return False
+    if isinstance(part.get("text"), str):
+        return True
+    media = parse_media(_typed(part))
+    if media is None:
+        return is_empty_file(_typed(part))
+    return not (part["type"] == "file" and media.url and not media.mime)
+
+
+def _content(part: Part, result: Piece) -> list[Piece]:
+    text = part.get("text")
+    if not isinstance(text, str):
+        return read_part(_typed(part), result.message, result.position)
+    pieces = _output_pieces(text, result)
+    if len(pieces) == 1 and part["type"] == "text" and pieces[0].text == text:
+        pieces[0].part = part
+    return pieces
+
+
+def _output_pieces(output: Any, result: Piece) -> list[Piece]:
+    """An output of any shape as its text, and the media that was inside it."""
+    rest, files = split_media(output)
+    text = as_text(rest)
+    message, position = result.message, result.position
+    pieces = [text_piece(text, message, position)] if text and not text.isspace() else []
+    for file in files:
+        pieces += read_part(file, message, position)
+    return pieces
+
+
+def _typed(part: Part) -> Part:
+    """Media of a tool's output under the names that media of a message has. In an AI SDK output it
+    has names of its own: `image-data`, `file-url` …"""
+    kind = part["type"]
+    if kind.endswith(("-data", "-url", "-id", "-reference")):
+        kind = kind.partition("-")[0]
+    typed = {**part, "type": "file" if kind == "media" else kind}
+    return {**typed, "mediaType": part["mimeType"]} if "mimeType" in part else typed
+
+
+class _Found:
+    def __init__(self) -> None:
+        self.media: list[Part] = []
+        self._labels: dict[str, str] = {}
+
+    def without_media(self, value: Any, depth: int) -> Any:
+        if depth > DEPTH_MAX:
+            return value
+        if isinstance(value, str):
+            return self._text(value, depth) if may_hold_media(value) else value
+        if isinstance(value, list):
+            return [self.without_media(each, depth + 1) for each in value]
+        if not isinstance(value, dict):
+            return value
+        labels = self._described(value)
+        if labels and value.get("type") in ("image", "audio") and "mimeType" in value:
+            # An MCP client may read the rest, and would take a label for the data.
+            return {"type": "text", "text": " ".join(labels.values())}
+        return {
+            name: labels.get(name) or self.without_media(each, depth + 1)
+            for name, each in value.items()
+        }
+
+    def _described(self, value: dict[str, Any]) -> dict[str, str]:
+        """The labels for the members that are base64 of the object's media type."""
+        mime = stated_mime(value)
+        return {
+            name: label
+            for name in DATA_FIELDS
+            if (mime.startswith(BINARY_TYPES) or (mime and name == "blob"))
+            and isinstance(data := value.get(name), str)
+            and len(data) >= DATA_CHARS_MIN
+            and " " not in data
+            and (label := self._take(data, mime))
+        }
+
+    def _text(self, text: str, depth: int) -> str:
+        if _WHOLE.fullmatch(text):
+            return self._take(text) or text
+        if text.lstrip()[:1] in '{["':
+            try:
+                decoded = msgspec.json.decode(text)
+            except (ValueError, RecursionError, msgspec.MsgspecError):
+                pass
+            else:
+                rest = self.without_media(decoded, depth + 1)
+                return text if rest == decoded else compact(rest)
+        return _IN_TEXT.sub(self._label_in_text, text)
+
+    def _label_in_text(self, match: re.Match[str]) -> str:
+        return (_is_whole(match) and self._take(match[0])) or match[0]
+
+    def _take(self, where: str, mime: str = "") -> str:
+        """Note a file and return its label. "" if it is no inline file."""
+        media = parse_media(file_part(mime, where))
+        if media is None or not media.data:
+            return ""
+        if media.data not in self._labels:
+            self.media.append(file_part(media.mime, media.data))
+            self._labels[media.data] = f"[{media.kind} {len(self.media)}]"
+        return self._labels[media.data]
+
+
+# --- notes in place of images, files, sound and video -------------------------------------------
+
+NAME_CHARS_MAX = 80
+
+_FILE_NOTE = "[old file cleared]"
+_ANY_IN_TEXT = re.compile(
+    r"(?<![\w+/])(?:data:[^,\s\"]{0,200};base64,[\w+/-]{32,}+"
+    rf"|(?={'|'.join(_BEGINNINGS)})[\w+/]{{1000,}}+)=*+",
+    re.ASCII,
+)
+
+
+def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
+    """The part of message `seq` with notes in place of its media; itself if it has none. A text
+    loses its reasoning in tags.
+
+        without_media({"type": "image_url", "image_url": {"url": "data:image/png;base64,iVBO…"}})
+        # {"type": "text", "text": "[old image cleared]"}
+
+    This is revision 1 of the notes. The leader counts the result (`PartInfo.bare_tokens`), so it
+    need not find all that a model gets as media.
+    """
+    kind = part_kind(part)
+    if kind == TEXT:
+        rest = without_thoughts(part["text"])
+        return part if rest is part["text"] else {**part, "text": rest}
+    if kind == MEDIA or part["type"] == GENERATED_IMAGE:
+        return part if "transcript" in part else _note(part)
+    name = output_field(part)
+    if kind not in (RESULT, CALL_AND_RESULT) or name not in part:
+        return part
+    if type(part[name]) is str and not may_hold_media(part[name]):
+        return part
+    output = _without(part[name])
+    if output == part[name]:
+        return part
+    if kind == CALL_AND_RESULT or "item" in part:
+        # The app's `toModelOutput`, or OpenAI, would take a note for the file.
+        output = PLACEHOLDER_TEXT.format(seq)
+    elif part["type"] == "tool-result" and type(output) is dict and "value" in output:
+        text = _joined(output["value"]) if output.get("type") == "content" else None
+        output = output if text is None else {"type": "text", "value": text}
+    else:
+        output = _joined(output) or output
+    return {**part, name: output}
+
+
+def _without(value: Any) -> Any:
+    if type(value) is str:
+        if may_hold_media(value):
+            value = _ANY_IN_TEXT.sub(_FILE_NOTE, value)
+        return with_notes(value, _FILE_NOTE)
+    if type(value) is list:
+        return [_without(each) for each in value]
+    if type(value) is not dict:
+        return value
+    return _note(value) if _is_file(value) else {name: _without(value[name]) for name in value}
+
+
+def _is_file(value: Mapping[str, Any]) -> bool:
+    if value.get("type") == GENERATED_IMAGE or is_media_block(value):
+        return True
+    has_data = any(type(value.get(name)) is str for name in DATA_FIELDS)
+    return has_data and stated_mime(value).startswith(BINARY_TYPES)
+
+
+def _note(file: Mapping[str, Any]) -> dict[str, Any]:
+    kind = "image" if file.get("type") == GENERATED_IMAGE else media_kind(file)
+    named = file["file"] if type(file.get("file")) is dict else file
+    name = named.get("filename") or named.get("title")
+    suffix = f": {name[:NAME_CHARS_MAX]}" if name and type(name) is str else ""
+    return {"type": "text", "text": f"[old {kind} cleared{suffix}]"}
+
+
+def _joined(output: Any) -> str | None:
+    """Blocks of text as one text, which every format takes as a result. None for all else."""
+    blocks = output if type(output) is list else [output]
+    if all(type(each) is dict and each.get("type") == "text" for each in blocks):
+        texts = [each.get("text") for each in blocks]
+        return "\n".join(texts) if all(type(text) is str for text in texts) else None
+    return None

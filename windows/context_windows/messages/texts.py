@@ -1,0 +1,202 @@
+"""The text of a stored message. `passages` reads it, and all readers only lay the passages out.
+
+    passages([{"type": "text", "text": "Hello"}])    # one `Passage` of the kind TEXT
+    message_text(body)                               # for search and embeddings
+    plain_text(message)                              # for a model to read
+
+By default there is the text of all parts, calls with their arguments, and results. There are no
+reasoning, ids, signatures, files or summaries of a provider. So the text has nothing that the
+erasure of another message would have to remove (H8).
+"""
+
+import re
+from collections.abc import Container, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from context_windows.messages.binary import INPUT_FIELDS
+from context_windows.messages.file_stubs import with_notes
+from context_windows.messages.outputs import MEDIA_TEXT, split_media, text_and_media
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    DENIED_TEXT,
+    HOSTED,
+    MEDIA,
+    NO_OUTPUT,
+    OTHER,
+    PROVIDER_SUMMARY,
+    REASONING,
+    RESULT,
+    TEXT,
+    UNSEEN,
+    Piece,
+    part_kind,
+    read_part,
+    summary_provider,
+)
+from context_windows.messages.shapes import Message, Part, as_text, compact
+
+OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
+"""The kinds of part in which a message has its own content."""
+ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
+
+ENCODED_CHARS_MIN: Final = 200
+"""A longer run of the characters of base64 is data, not a word."""
+
+_DEPTH_MAX: Final = 64
+
+_LOOKUP, _READ = "search_history", "read_message"
+_LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result)":")?\[history: ')
+"""The clients' two tools for a model, and the beginning of the results of both. SDKs may
+wrap a result in an object."""
+
+_PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
+"""Members with an app's own data, in which every name and value counts."""
+
+_TECHNICAL: Final = re.compile(
+    r"(?i)type|state|status|role|format|detail|kind|provider.*|cache_?(control|point)|citations"
+    r"|annotations|logprobs|approval|.*(signature|metadata|_type|(media|mime)type)|encrypted.*"
+    r"|(.*(_|call|approval|source|use))?id"
+)
+
+_ENCODED_BYTES: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/_-"
+_CLASSES: Final = bytes(byte in _ENCODED_BYTES for byte in range(256))
+_ENCODED_RUN: Final = b"\1" * ENCODED_CHARS_MIN
+_ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", re.ASCII)
+
+
+class Passage(NamedTuple):
+    """The text of a piece."""
+
+    kind: int
+    """The kind of the piece."""
+    text: str
+    """A call has its arguments, and a result its output without files. Media and opaque parts have
+    their readable strings, such as a title or an address."""
+    tool: str
+    """The name of the tool, if the part of a call or a result has it."""
+    piece: Piece
+
+
+class _Message(msgspec.Struct, gc=False):
+    parts: list[Part] = []
+
+
+_decode_message = msgspec.json.Decoder(_Message).decode
+_decode_json = msgspec.json.Decoder(float_hook=str).decode
+
+
+def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[Passage]:
+    """The text of the parts of these kinds, in order. A preliminary output counts as a result."""
+    for position, part in enumerate(parts):
+        if part_kind(part) in kinds:
+            shown = {**part, "preliminary": False} if "preliminary" in part else part
+            pieces = read_part(shown, {}, position)
+            for piece in pieces:
+                yield Passage(piece.kind, _text(piece), pieces[0].name, piece)
+
+
+def said_text(parts: Sequence[Any]) -> str:
+    """The text parts alone, each on a line."""
+    return "\n".join([passage.text for passage in passages(parts, (TEXT,))])
+
+
+def message_text(body: bytes) -> str:
+    """The words of the message with this JSON; empty if it has none. Never raises."""
+    lines: list[str] = []
+    try:
+        parts = _decode_message(body).parts
+        if len(parts) == 1 and len(parts[0]) == 2 and parts[0]["type"] == "text":
+            lines.append(_unescaped(parts[0]["text"], 0))  # Most are such, and each flush asks.
+        else:
+            for passage in passages(parts):
+                lines += _searched(passage)
+    except (msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError):
+        pass  # A flush must not fail because of one message.
+    text = "\n".join(filter(None, lines))
+    if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
+        return _ENCODED.sub("", text)
+    return text
+
+
+def plain_text(message: Message, *, is_detailed: bool = False) -> str:
+    """What a message says to a model, with a label before each call and result. A file is only
+    named. With `is_detailed`, the labels have the ids of calls, files and opaque parts are
+    named by their types, and a provider's summary counts: what it stands for may have left."""
+    lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
+    for kind, text, tool, piece in passages(message["parts"], kinds):
+        call_id = f", id {piece.call_id}" if is_detailed else ""
+        if (kind == TEXT or summary_provider(piece.part)) and text.strip():
+            lines.append(text)
+        elif kind == CALL:
+            lines.append(f"[called {tool}{call_id}] {text}")
+        elif kind == RESULT:
+            lines.append(f"[{'error' if piece.is_error else 'result'}{call_id}] {text}")
+        elif kind == MEDIA or (kind == OTHER and is_detailed):
+            lines.append(f"[{piece.part['type'] if is_detailed else 'file'}]")
+    return with_notes("\n".join(lines).strip())
+
+
+def _text(piece: Piece) -> str:
+    if piece.kind in (TEXT, REASONING):
+        return piece.text
+    if piece.kind == CALL:
+        return as_text(piece.value)
+    if piece.kind != RESULT:
+        return "\n".join(_strings(piece.part, 0))
+    if type(piece.value) is list and any(map(_is_record, piece.value)):
+        return compact(split_media(piece.value).rest)
+    return text_and_media(piece)[0]
+
+
+def _is_record(item: Any) -> bool:
+    """Whether an item of an output is an app's data that looks like a block of text. Its other
+    members count too."""
+    return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
+
+
+def _searched(passage: Passage) -> list[str]:
+    """What a search finds of a passage. A call of `search_history` would be its own best match, and
+    the results of the clients' tools are copies. A call in one part with such a result goes too."""
+    kind, text, tool, piece = passage
+    output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
+    if (kind == CALL and tool == _LOOKUP) or _LOOKUP_RESULT.match(as_text(output)):
+        return []
+    is_empty = kind == CALL and piece.value in (None, {})
+    is_stand_in = kind == RESULT and text in (NO_OUTPUT, MEDIA_TEXT, DENIED_TEXT)
+    return [piece.name] if is_empty or is_stand_in else [piece.name, _unescaped(text, 0)]
+
+
+def _strings(value: Any, depth: int) -> Iterator[str]:
+    """The readable strings of a part, or of something in it that an SDK has defined."""
+    if type(value) is str and value and not value.startswith("data:"):
+        yield _unescaped(value, depth)
+    elif type(value) is list and depth <= _DEPTH_MAX:
+        for each in value:
+            yield from _strings(each, depth + 1)
+    elif type(value) is dict and depth <= _DEPTH_MAX:
+        for name, each in value.items():
+            if name in _PAYLOADS or (name == "data" and type(each) is not str):
+                yield from _strings(None if each is None else as_text(each), depth + 1)
+            elif not _TECHNICAL.fullmatch(name):
+                yield from _strings(each, depth + 1)
+
+
+def _unescaped(text: str, depth: int) -> str:
+    """JSON is decoded if it has escapes: `\\nOslo` and `M\\u00fcnchen` would be other words."""
+    if "\\" not in text or depth > _DEPTH_MAX or not text.lstrip().startswith(("{", "[", '"')):
+        return text
+    try:
+        return _flat(_decode_json(text), depth + 1)
+    except (msgspec.DecodeError, RecursionError):
+        return text.replace("\\n", " ")  # It may be JSON that was cut short.
+
+
+def _flat(value: Any, depth: int) -> str:
+    if type(value) is dict:
+        return ", ".join([f"{name}: {_flat(each, depth + 1)}" for name, each in value.items()])
+    if type(value) is list:
+        return ", ".join([_flat(each, depth + 1) for each in value])
+    return _unescaped(value, depth) if type(value) is str else compact(value)

@@ -1,0 +1,111 @@
+"""The many names of one model: those of gateways, clouds, Ollama, Hugging Face and files.
+
+plain_name("us.meta.llama3-1-8b-instruct-v1:0")        # "llama-3.1-8b-instruct"
+plain_name("/models/Meta-Llama-3.1-8B-Instruct.gguf")  # the same
+"""
+
+import re
+from functools import lru_cache
+from typing import NamedTuple
+
+NAME_CHARACTERS_MAX = 200
+"""Names come from clients, and are kept in caches."""
+
+
+class Name(NamedTuple):
+    """What a model's name says."""
+
+    plain: str
+    """As its maker writes it, without host, region, date and quantization."""
+    dated: str
+    """The same with its date or `-latest`, on which the size can depend."""
+    is_weights: bool
+    """Whether it names open weights: as a file, a folder, a repository or a tag."""
+    is_ollama: bool
+    """Whether it has a tag or the prefix of Ollama."""
+
+
+def plain_name(name: str) -> str:
+    """A model's name as its maker writes it, without region, date and the like:
+    `us.anthropic.claude-opus-4-5-20251101-v1:0` and `anthropic/claude-opus-4-5` are one."""
+    return read_name(name).plain
+
+
+def read_name(name: str) -> Name:
+    """Any text is a name. One that cannot be read stays as it is, in lower case."""
+    return _read_name(name[:NAME_CHARACTERS_MAX])
+
+
+_FAMILY = (
+    "(?:aya|claude|codestral|command|deepseek|devstral|gemini|gemma|glm|gpt|granite|grok|inkling"
+    "|kimi|laguna|lfm|llama|magistral|minimax|ministral|mi[sx]tral|muse|nemotron|o[1-9]|olmo|phi"
+    "|pixtral|qw[eq]|smollm|tiny-aya|apertus)"
+)
+
+
+_HOST = re.compile(rf"^(?:ft:|(?!{_FAMILY}[^:]*:(?!{_FAMILY}))[a-z_-]+:(?={_FAMILY}|[a-z-]+\.))")
+
+
+_MAKER = re.compile(
+    r"^(?:(?:alibaba|anthropic|azure|c4ai|cohere|databricks|deepseek-ai|fw|google|ibm|meta"
+    r"|meta-llama|microsoft|mistralai|moonshotai|nvidia|openai)-|[a-z0-9-]+(?:_|--))+"
+    rf"(?={_FAMILY})"
+)
+
+
+_NO_NAME = re.compile(
+    r"|snapshots|main|(?:ggml-|pytorch_)?model\b.*|checkpoint-\d+|[0-9a-f]{40}|(?:ud-)?i?q\d.*"
+)
+"""Files and folders inside the folder that has a model's name."""
+
+
+_FILE = re.compile(r"(?:-\d{5}-of-\d{5})?\.(?:gguf|safetensors|bin|llamafile)$")
+
+
+_QUANTIZATION = re.compile(r"(?:[-._](?:(?:ud-)?i?q\d(?:_\w+)?|b?f16|gguf|awq|gptq|mlx|[48]bit))+$")
+
+
+_SIZE_TAG = re.compile(r"(?:\d+x|e)?[\d.]+[bmt](?:-|$)")
+
+
+_SPELLINGS = [
+    (re.compile(pattern), replacement)
+    for pattern, replacement in (
+        (r"(?<=\d)[p_](?=\d)", "."),  # Fireworks: `qwen2p5`
+        (r"_", "-"),
+        (r"^(llama|gemma|phi|glm|granite|olmo)-?v?(?=\d)", r"\1-"),
+        (r"^qwen-(?=\d(?:\.\d+)?(?:-|$))", "qwen"),
+        (r"^qwen([23])(?=[5-9]-)", r"qwen\1."),
+        (r"^(llama-3|qwen[1-3]|glm-[45]|granite-[34])-(\d)(?=v?-|v?$)", r"\1.\2"),  # Bedrock
+        (r"^deepseek-?(?=[rv]\d)", "deepseek-"),
+    )
+]
+
+
+_DATE = re.compile(r"(?:-\d{4}-?\d{2}-?\d{2}|-latest)+$")
+
+
+@lru_cache(maxsize=1024)
+def _read_name(name: str) -> Name:
+    path = re.split(r"[/\\]", name.strip().lower())
+    last = next((each for each in reversed(path) if not _NO_NAME.fullmatch(each)), path[-1])
+    model, _, tag = _HOST.sub("", last).partition(":")
+    has_size = _SIZE_TAG.match(tag) is not None
+    is_ollama = has_size or tag == "latest" or path[0].startswith(("ollama", "hf.co"))
+    model, files = _FILE.subn("", model)
+    model, quantizations = _QUANTIZATION.subn("", f"{model}-{tag}" if has_size else model)
+    model = re.sub(r"^(?:[a-z-]+\.)+(?=[a-z])", "", model.replace("deepseek.", "deepseek-"))
+    model = _MAKER.sub("", model)
+    if tag[:1].isdigit() and not has_size:
+        model = re.sub(r"-v?\d$", "", model)  # Bedrock: `-v1:0`
+    model = re.sub(r"(?:-v\d)?@(?=\d{8}|\d{4}|latest)", "-", model).partition("@")[0]  # Vertex AI
+    for pattern, replacement in _SPELLINGS:
+        model = pattern.sub(replacement, model)
+    if model.startswith("claude-"):
+        # Gateways write `claude-opus-4.5`, and some `claude-4-opus`.
+        model = re.sub(r"^claude-([4-9][\d-]*)-([a-z]+)", r"claude-\2-\1", model.replace(".", "-"))
+        model = model.removesuffix("-v1")
+    is_path = len(path) > 1 and (not name.islower() or path[0] in ("", ".", "..", "~"))
+    is_weights = bool(files or quantizations or is_ollama or is_path)
+    plain = model if model == "chat-latest" else _DATE.sub("", model) or model
+    return Name(plain, model, is_weights, is_ollama)

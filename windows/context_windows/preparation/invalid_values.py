@@ -1,0 +1,75 @@
+"""Turns the errors of msgspec into sentences that name the invalid field."""
+
+import re
+from typing import TypeVar
+
+import msgspec
+
+from context_windows.errors import InvalidRequest
+
+T = TypeVar("T")
+
+_AT_PATH = re.compile(r" - at `(.+)`$", re.DOTALL)
+
+
+_UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*)`$", re.DOTALL)
+
+
+_MISSING_FIELD = re.compile(r"Object missing required field `(.*)`$", re.DOTALL)
+
+
+_KEY_AT = "`key`"
+
+
+PATH_CHARACTERS_MAX = 200
+
+
+def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: str) -> T:
+    """Decode a member that `decode` left as it was. `field` is its path in the body."""
+    try:
+        return decoder.decode(data)
+    except msgspec.ValidationError as error:
+        raise invalid_value(str(error), field) from None
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        # `decode` has checked all but the encoding of strings.
+        raise not_utf8() from None
+
+
+def not_utf8() -> InvalidRequest:
+    return InvalidRequest("The body is not valid UTF-8.", field="body")
+
+
+def as_clause(problem: str) -> str:
+    text = problem.removeprefix("JSON is malformed: ").rstrip(".")
+    return text[:1].lower() + text[1:]
+
+
+def invalid_value(problem: str, inside: str = "", what: str = "field") -> InvalidRequest:
+    """Convert msgspec's error into an `InvalidRequest`.
+
+    `problem` reads ``Expected `int`, got `str` - at `$.message.token_count` ``. `inside` is the
+    path of the value that was decoded.
+    """
+    path = ""
+    where = _AT_PATH.search(problem)
+    if where:
+        path = where.group(1).removeprefix("$").lstrip(".")
+        problem = problem[: where.start()]
+    if inside:
+        path = f"{inside}.{path}" if path else inside
+    # If a key of an object is invalid, msgspec gives its path as `key` in `$.x`.
+    path = path.replace(_KEY_AT, "key")
+    unknown = _UNKNOWN_FIELD.match(problem) or _MISSING_FIELD.match(problem)
+    if unknown:
+        field = _shortened(f"{path}.{unknown.group(1)}" if path else unknown.group(1))
+        if problem.startswith("Object missing"):
+            return InvalidRequest(f"{field} is required.", field=field)
+        return InvalidRequest(
+            f"{field} is not a {what} of this request; check its spelling.", field=field
+        )
+    field = _shortened(path or "body")
+    return InvalidRequest(f"{field}: {as_clause(problem).replace('`', '')}.", field=field)
+
+
+def _shortened(path: str) -> str:
+    return path if len(path) <= PATH_CHARACTERS_MAX else path[: PATH_CHARACTERS_MAX - 1] + "…"

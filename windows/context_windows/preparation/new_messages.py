@@ -1,0 +1,285 @@
+"""Reads and validates a caller's message, in the store's own shape or in that of any SDK.
+
+Errors name the invalid member by its path, such as `messages[3].content`.
+"""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+
+from context_windows import formats
+from context_windows.errors import InvalidRequest
+from context_windows.formats.turns import message_members
+from context_windows.formats.usage import (
+    COUNT_MAX,
+    MODEL_CHARACTERS_MAX,
+    TokenUsage,
+    read_counts,
+)
+from context_windows.messages.shapes import FormatError, object_or_empty
+from context_windows.preparation.fields import (
+    SEQ_MAX,
+    JsonObject,
+    MessageId,
+    MetadataObject,
+    Parent,
+    Parts,
+    Role,
+    Tokens,
+)
+from context_windows.preparation.invalid_values import decode_inside, invalid_value
+
+Part = Mapping[str, Any]
+"""A JSON object with a string `type`, kept exactly as received."""
+
+
+class NewMessage(msgspec.Struct, frozen=True, gc=False):
+    """A message to append."""
+
+    role: str
+    """1–32 characters of `[a-z_]`."""
+    parts: Sequence[Part]
+    """`parts.check_part` has accepted each. Only a tombstone has none."""
+    metadata: Mapping[str, Any] = {}
+    token_count: int | None = None
+    """The client's count for the whole message, [0, 10_000_000]. Overrides the server's count."""
+    id: str | None = None
+    """The client's name for the message. Makes a retry safe without a time limit (H4)."""
+    pinned: bool = False
+    """Keeps the message's unit in the window (W3)."""
+    source: Mapping[str, Any] | None = None
+    """How the client's SDK wrote the message, if not as parts; see `formats.Incoming`."""
+    window_version: int | None = None
+    """The version of the window that the model answered with this message."""
+    open: bool = False
+    """Whether a message with the same id may replace this one while it is the newest."""
+    usage: TokenUsage | None = None
+    """What the provider counted for the response that had this message."""
+    billed_tokens: int = 0
+    """The input tokens of `usage`, if they may be those of one window; else 0."""
+    at_ms: int = 0
+    """When it was written, if the client says so; in Unix milliseconds."""
+    seq: int | None = None
+    parent: int | None = None
+    """Both as a read has returned them, if the message is a copy; see `service.appends`."""
+    file_key: str = ""
+    """The key of the stubs in the message, if it has files; see `file_stubs`."""
+    hidden: bool = False
+    """Whether it is only for the history, not for the model."""
+
+
+class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """A message with `role` and `parts`. The fields that reads add (`seq`, `revision`,
+    `covers`) are ignored, so messages of a window can be sent back unchanged."""
+
+    role: Role
+    parts: Parts
+    metadata: MetadataObject | None = None
+    token_count: Tokens | None = None
+    """Size of the message in tokens; replaces the server's count."""
+    id: MessageId | None = None
+    pinned: bool | None = None
+    source: JsonObject | None = None
+    """How an SDK wrote the message, as reads return it."""
+    window_version: int | None = None
+    """Ignored; the request's own `window_version` applies."""
+    shortened: bool | None = None
+    """Ignored; the server sets it."""
+    overtaken: int | None = None
+    """Ignored; the server sets it."""
+    erased: bool | None = None
+    """For the tombstone in an export."""
+    open: bool | None = None
+    """The message is not finished: until the next message follows, an append with the same `id`
+    replaces it."""
+    usage: JsonObject | None = None
+    """What the provider counted, as any SDK has it; with its `model`."""
+    seq: Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX)] | None = None
+    """Ignored; the server assigns it."""
+    parent: Parent | None = None
+    revision: int | None = None
+    """Ignored; the server counts it."""
+    inserted_at: datetime | None = None
+    """When the message was written. By default, and at the latest, it is the time of the append."""
+    covers: list[int] | None = None
+    """Ignored; the request's own `covers` applies."""
+    hidden: bool | None = None
+    """The message is only for the history: no model gets it."""
+
+
+ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
+
+
+ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
+
+
+class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The message that most apps send. It means the same in all formats."""
+
+    role: Literal["user", "assistant", "system"]
+    content: str
+
+
+class _Options(msgspec.Struct, frozen=True):
+    """The members that every message may have, whatever its format."""
+
+    token_count: Tokens | None = None
+    pinned: bool | None = None
+    open: bool | None = None
+    inserted_at: datetime | None = None
+    hidden: bool | None = None
+
+
+_TEXT = msgspec.json.Decoder(TextMessage)
+
+
+_OWN = msgspec.json.Decoder(MessageBody)
+
+
+_ANY = msgspec.json.Decoder()
+
+
+_PLAIN = frozenset({"role", "content", "id", "metadata"})
+
+
+_SPEAKERS = frozenset({"user", "assistant", "system"})
+
+
+def check_format(format: str, field: str = "format") -> None:
+    """Raise `InvalidRequest`, with the list of all formats, if there is no such format."""
+    if format not in formats.FORMATS:
+        raise InvalidRequest(
+            f"{field} must be one of {', '.join(formats.FORMATS)}.",
+            field=field,
+            formats=list(formats.FORMATS),
+        )
+
+
+def text_message(data: msgspec.Raw) -> TextMessage | None:
+    """The message, if it is a role and a text. This takes a third of the time of
+    `parse_message`."""
+    if b'"content"' in bytes(data):
+        try:
+            return _TEXT.decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            pass  # It has more than that, or it is wrong.
+    return None
+
+
+def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageBody:
+    """The message in the store's own shape. Without a format, the shape tells it. `field` is the
+    path of the message in the request; errors (`InvalidRequest`) start with it."""
+    body: MessageBody | None = None
+    problem = ""
+    if format is None or format == formats.PARTS:
+        try:
+            body = _OWN.decode(data)
+        except msgspec.ValidationError as error:
+            problem = str(error)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            pass  # The decoder below reports it.
+        else:
+            if format is not None or _has_types(body.parts):
+                return _with_checked_source(body) if body.source is not None else body
+    given = decode_inside(data, _ANY, field)
+    if not isinstance(given, dict):
+        raise InvalidRequest(f"{field} must be an object.", field=field)
+    own = msgspec.structs.asdict(_options(given, field)) | {"usage": take_usage(given, field)}
+    if format is None and _is_plain_text(given):
+        parts = [{"type": "text", "text": given["content"]}]
+        return MessageBody(given["role"], parts, given.get("metadata"), id=given.get("id"), **own)
+    try:
+        format = format or _detect_format(given)
+        if format == formats.PARTS:
+            if body is None:
+                raise invalid_value(problem, field)
+            return body
+        (read,) = formats.read(given, format)
+    except FormatError as error:
+        raise _error(error, field) from None
+    return MessageBody(read.role, read.parts, read.metadata, id=read.id, source=read.source, **own)
+
+
+def _has_types(parts: list[dict[str, Any]]) -> bool:
+    for part in parts:  # noqa: SIM110 - all() is slower, and every append needs this
+        if type(part.get("type")) is not str:
+            return False
+    return True
+
+
+def _is_plain_text(given: dict[str, Any]) -> bool:
+    """Whether a message is a role and a text, maybe with an id and metadata. The stored message
+    says all of it, in every format."""
+    content = given.get("content")
+    if not isinstance(content, str) or not _PLAIN.issuperset(given):
+        return False
+    for name, kind in (("id", str), ("metadata", dict)):
+        if name in given and not (isinstance(given[name], kind) and given[name]):
+            return False
+    role = given.get("role")
+    return isinstance(role, str) and role in _SPEAKERS
+
+
+def _detect_format(given: dict[str, Any]) -> str:
+    format = formats.recognise(given)
+    # The AI SDK gives messages an empty id if the app makes none.
+    return "ai-sdk" if format == formats.PARTS and given.get("id") == "" else format
+
+
+def _options(given: dict[str, Any], field: str) -> _Options:
+    """Take the store's own members out of a message."""
+    found = {name: given.pop(name) for name in _Options.__struct_fields__ if name in given}
+    try:
+        return msgspec.convert(found, _Options)
+    except msgspec.ValidationError as error:
+        raise invalid_value(str(error), field) from None
+
+
+def _with_checked_source(body: MessageBody) -> MessageBody:
+    """Keep the source of a message that was read from a store, if it still fits its parts."""
+    message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
+    if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
+        return body
+    return msgspec.structs.replace(body, source=None)
+
+
+def _error(error: FormatError, field: str) -> InvalidRequest:
+    text = str(error)
+    if error.field and text.startswith(error.field):
+        text = f"{field}.{text}"
+    return InvalidRequest(text, field=f"{field}.{error.field}" if error.field else field)
+
+
+def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
+    """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
+    there: Anthropic's and LangChain's do. Raises `InvalidRequest`."""
+    members = message_members(message)
+    if isinstance(usage := members.get("usage_metadata"), dict):
+        response = object_or_empty(members.get("response_metadata"))
+        model = response.get("model_name") or response.get("model") or response.get("model_id")
+        usage = {"model": model, **usage}
+    is_own = "stop_reason" in message
+    given = message.get("usage") if is_own else message.pop("usage", None)
+    if not isinstance(given, dict | None):
+        raise InvalidRequest(f"{field}.usage must be an object.", field=f"{field}.usage")
+    return given or (usage if isinstance(usage, dict) else None)
+
+
+def parse_usage(
+    usage: Mapping[str, Any], metadata: Mapping[str, Any], field: str
+) -> TokenUsage | None:
+    """The usage of a message; None if it has no count that is known. An answer is not refused for
+    that: its provider may count in a way of its own. Raises `InvalidRequest`."""
+    counts = read_counts(usage)
+    if not any(counts):
+        return None
+    if max(counts) > COUNT_MAX:
+        raise InvalidRequest(
+            f"{field}.usage has a count above {COUNT_MAX:,} tokens.", field=f"{field}.usage"
+        )
+    names = usage.get("model"), metadata.get("model")
+    model = next((name for name in names if isinstance(name, str) and name), "")
+    return TokenUsage(model[:MODEL_CHARACTERS_MAX], *counts)

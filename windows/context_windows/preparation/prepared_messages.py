@@ -1,0 +1,155 @@
+"""Prepared messages: messages as the log has them, before they get their seq and time.
+
+The proposer makes them, so that applying a command needs no tokenizer and parses no message.
+"""
+
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+
+import msgspec
+
+from context_windows.formats.usage import TokenUsage
+from context_windows.messages.file_stubs import by_digests, key_member
+from context_windows.messages.parts import (
+    CALL_AND_RESULT,
+    TOOL_CHANGES,
+    Compressed,
+    PartInfo,
+    describe_part,
+    encode_json,
+    is_refused,
+    saved_tokens,
+)
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
+
+
+class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A message ready to be appended."""
+
+    role: str
+    fields: bytes
+    """Its JSON members without braces, except `seq` and `inserted_at`."""
+    tokens: int
+    parts: tuple[PartInfo, ...]
+    digest: bytes
+    """16 bytes that differ for different messages with the same id; independent of the server's
+    token counts. May be empty: see `prepare_message`."""
+    id: str | None = None
+    pinned: bool = False
+    window_version: int | None = None
+    """The version of the window that a model answered with this message."""
+    open: bool = False
+    """Whether a message with the same id may replace this one while it is the newest. A message
+    with an unfinished UI part is open without it."""
+    files: tuple[FileRef, ...] = ()
+    """The files that `fields` refers to, each once."""
+    usage: TokenUsage | None = None
+    """It is not in `fields`, because a revision without it keeps the one before."""
+    at_ms: int = 0
+    """As in `NewMessage`. It is not in the digest: a retry may give a later time."""
+    hidden: bool = False
+
+    def stays_open(self) -> bool:
+        """Whether the message is open as the newest."""
+        if self.id is None:
+            return False
+        if self.open:
+            return True
+        for part in self.parts:  # noqa: SIM110 - any() is slower, and every append needs this
+            if part.kind == CALL_AND_RESULT and not part.ended:
+                return True
+        return False
+
+
+def prepare_message(
+    message: NewMessage,
+    part_tokens: Sequence[int],
+    output_tokens: Mapping[int, int] | None = None,
+    needs_digest: bool = True,
+    cut_tokens: Sequence[tuple[int, ...]] = (),
+    bare_tokens: Sequence[int] = (),
+    compressed: Sequence[Compressed | None] = (),
+) -> PreparedMessage:
+    """Make a message ready for the log.
+
+    `part_tokens` are the costs of its parts: the server's counts, or the client's `token_count`
+    spread over them. `output_tokens` gives, by position, the cost of the output alone for parts
+    that are call and result in one. A message without an id needs no digest if its request has no
+    key. `cut_tokens` are the costs of the cuts of each part, if any has some, and `bare_tokens`
+    those without media. If a part is `compressed`, all its costs are those of that form.
+
+    A message that changes the tools is pinned, because the change must outlive its turn.
+    """
+    parts = message.parts
+    if len(parts) == 1:
+        infos: tuple[PartInfo, ...] = (
+            describe_part(parts[0], part_tokens[0], output_tokens[0] if output_tokens else 0),
+        )
+    else:
+        outputs = output_tokens or {}
+        infos = tuple(
+            describe_part(part, part_tokens[position], outputs.get(position, 0))
+            for position, part in enumerate(parts)
+        )
+    if cut_tokens:
+        infos = tuple(
+            msgspec.structs.replace(info, cut_tokens=costs)
+            for info, costs in zip(infos, cut_tokens, strict=True)
+        )
+    if bare_tokens:
+        infos = tuple(
+            msgspec.structs.replace(info, bare_tokens=bare)
+            for info, bare in zip(infos, bare_tokens, strict=True)
+        )
+    tokens = message.token_count
+    if tokens is None:
+        tokens = MESSAGE_OVERHEAD_TOKENS + sum(part_tokens)
+    if compressed:
+        infos = tuple(
+            msgspec.structs.replace(info, compressed=form)
+            for info, form in zip(infos, compressed, strict=True)
+        )
+        tokens += saved_tokens(infos)
+    said = b'"role":"%b","parts":%b,"metadata":%b' % (
+        message.role.encode(),
+        encode_json(parts),
+        encode_json(message.metadata) if message.metadata else b"{}",
+    )
+    if not parts:
+        said += b',"erased":true'
+    if message.source is not None:
+        said += b',"source":%b' % encode_json(message.source)
+    name = b'"id":%b,' % encode_json(message.id) if message.id is not None else b""
+    digest = b""
+    if needs_digest:
+        asked = b"%b%b|%d|%d%b" % (
+            name,
+            by_digests(said) if message.file_key else said,
+            -1 if message.token_count is None else message.token_count,
+            message.pinned,
+            b"|open" if message.open else b"",
+        )
+        if message.open and message.usage is not None:
+            # Not for others: apps send finished messages again, without the response around them.
+            asked += message.usage.as_json()
+        digest = blake2b(asked, digest_size=16).digest()
+    if message.file_key:
+        said += key_member(message.file_key)
+    if message.window_version is not None:
+        # Not part of the digest: a retry may have read the window again.
+        said += b',"window_version":%d' % message.window_version
+    return PreparedMessage(
+        message.role,
+        b'%b%b,"token_count":%d' % (name, said, tokens),
+        tokens,
+        infos,
+        digest,
+        message.id,
+        message.pinned or not TOOL_CHANGES.isdisjoint([info.type for info in infos]),
+        message.window_version,
+        message.open or (message.id is not None and any(map(is_refused, parts))),
+        usage=message.usage,
+        at_ms=message.at_ms,
+        hidden=message.hidden,
+    )

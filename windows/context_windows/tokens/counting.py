@@ -1,0 +1,577 @@
+"""Counts the tokens of texts and message parts, with tokenizers that are built from the ranks in
+this package without network access.
+
+Text and reasoning cost their text, media the rate of the model, and the parts that the AI SDK has
+only for the screen nothing. A result costs the text and the media that the writers make of it.
+Calls and results add the model's markup. All other parts cost their compact JSON; binary data
+inside them is no text (see `messages.binary`). The overhead per message is not included.
+
+Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
+read as a special token, so `<|endoftext|>` from a user is ordinary text; no text, however hostile,
+takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail; the SHA-256 of the
+ranks is checked at each load.
+
+A count loads its vocabulary if necessary, and raises `Overloaded` if that does not fit (`cache`).
+"""
+
+import codecs
+import hashlib
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from importlib import resources
+from json import dumps
+from typing import Any, Final, NamedTuple, NoReturn, cast
+
+import msgspec
+import tiktoken
+import zstandard
+
+from context_node._native import WordCounter
+from context_windows.messages.binary import may_have_binary, sent_reasoning, separate
+from context_windows.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
+from context_windows.messages.media import DATA_FIELDS, PDF_START
+from context_windows.messages.outputs import contents, may_hold_media
+from context_windows.messages.parts import (
+    CALL,
+    CALL_AND_RESULT,
+    MEDIA,
+    OTHER,
+    PROVIDER_SUMMARY,
+    REASONING,
+    RESULT,
+    TEXT,
+    UNSEEN,
+    Piece,
+    is_hosted,
+    part_kind,
+    read_part,
+    summary_provider,
+    without_output,
+)
+from context_windows.messages.shapes import Part
+from context_windows.tokens.cache import VocabularyCache
+from context_windows.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
+from context_windows.tokens.rates import Markup, Rates, find_rates
+from context_windows.tokens.vocabularies import ESTIMATES, VOCABULARIES
+
+SLICE_CHARS_MAX: Final = 8192
+"""Maximum length of a text that is counted in one piece. Longer text is counted in slices.
+
+tiktoken takes more than linear time if it finds no end of a word (1 MiB of one letter: 0.5 s; of
+random letters: 0.9 s), and a million blanks in a row overflow the stack of its pattern, which
+panics. In slices the same texts take 0.2 s, 0.25 s and 0.3 s, and the worst text found (ideographic
+blanks) 0.4 s.
+
+Slices end where a token always ends, so the count is exact. If the second half of a slice has no
+such position, the slice is cut at its full length, which may add or save a token.
+"""
+
+THREAD_CHARS_MIN: Final = 32 * 1024
+"""Text with more characters than this belongs in a worker thread, because counting it would block
+other clients. Up to this length it takes at most about 9 ms (hostile text; English: 1 ms). tiktoken
+releases the GIL while it counts."""
+
+TALLY_CHARS_MIN: Final = 256
+"""Shorter texts are always counted whole."""
+
+FILE_TOKENIZER: Final = "o200k_base"
+SAMPLES, SAMPLE_BYTES = 16, 4096
+"""The tokens of a long file of text are estimated from these samples, by that tokenizer."""
+
+SUMMARY_FRAME_TOKENS: Final = 80
+"""What Anthropic bills for its own words around a `compaction` block."""
+
+ENCRYPTED_CHARS_PER_TOKEN: Final = 5
+
+
+# A position where a token of all encodings ends: after a letter or digit, and before a
+# blank or a mark that is no letter, digit, combining mark or apostrophe. (After "x", 's may belong
+# to the word, and a combining mark does. Gemma has tokens such as "²," and "₂)".)
+_TOKEN_END = re.compile(r".*[^\W_¹²³₁₂](?=[ \n!-&(-/:-@\[-`{-~。，、！？：；])", re.DOTALL)
+
+
+def count_text(tokenizer: str, text: str) -> int:
+    """The number of tokens of `text`, read as ordinary characters: [0, UTF-8 bytes of text], or at
+    most twice as many for an estimate. Lone surrogates count as U+FFFD.
+
+    Raises UnknownTokenizer.
+    """
+    tally = _tally.get() if len(text) > TALLY_CHARS_MIN else None
+    if tally is None and len(text) <= SLICE_CHARS_MAX:
+        return short_counter(tokenizer)(text)
+    estimate = ESTIMATES.get(tokenizer)
+    if estimate is not None:
+        return estimate.of(text, count_text(estimate.vocabulary, text))
+    if tally is not None:
+        return tally.count(tokenizer, text)
+    # The longest texts are counted in a thread, which would wait for the GIL after each new word.
+    by_word = len(text) <= THREAD_CHARS_MIN
+    count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
+    return _count_on(count, _Counted(), text).tokens
+
+
+def count_text_file(content: bytes) -> int:
+    """An estimate of the tokens of a file, on the safe side; 0 unless the content is UTF-8."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
+            decoder.decode(content[start : start + (1 << 16)])
+        decoder.decode(b"", final=True)
+    except UnicodeDecodeError:
+        return 0
+    starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
+    samples = [content[start : start + SAMPLE_BYTES] for start in starts]
+    count = token_counter(FILE_TOKENIZER)
+    tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
+    return round(1.1 * tokens * len(content) / sum(map(len, samples)))
+
+
+class _Counted(NamedTuple):
+    """A text with its count, and the position from which its successor is counted."""
+
+    text: str = ""
+    tokens: int = 0
+    shared: int = 0
+    """The number of first characters on which the fields below depend."""
+    slice_start: int = 0
+    position: int = 0
+    """A token ends here."""
+    tokens_before: int = 0
+
+
+class Tally:
+    """Counts texts that grow. Each round costs as much as the text that is new, and what follows it
+    in the same JSON. The counts are exactly those without a tally.
+
+        with tally.round():
+            cost = count_part(tokenizer, part)
+    """
+
+    def __init__(self) -> None:
+        self._former: dict[tuple[str, str], _Counted] = {}
+        self._present: dict[tuple[str, str], _Counted] = {}
+
+    @contextmanager
+    def round(self) -> Iterator[None]:
+        """Make `count_text` continue the counts of the round before."""
+        self._former, self._present = self._present, {}
+        token = _tally.set(self)
+        try:
+            yield
+        finally:
+            _tally.reset(token)
+
+    def count(self, vocabulary: str, text: str) -> int:
+        """As `count_text`. A text is known again by its beginning."""
+        key = vocabulary, text[:TALLY_CHARS_MIN]
+        known = self._present.get(key) or self._former.get(key) or _Counted()
+        if known.text != text:
+            known = _count_on(short_counter(vocabulary), known, text)
+        self._present[key] = known
+        return known.tokens
+
+
+_tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
+
+
+def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
+    """Count the successor of a known text. Its slices are the same as if no text were known."""
+    former, _, shared, start, position, total = known
+    if not text.startswith(former[:shared]):
+        shared = start = position = total = 0
+    # What two forms share, the next one has too. What follows, such as the end of a JSON, may move.
+    while shared < len(former) and text.startswith(former[shared : shared + 32], shared):
+        shared = min(shared + 32, len(former))
+    while start + SLICE_CHARS_MAX < shared:
+        start = _slice_end(text, start)
+        total, position = total + count(text[position:start]), start
+    if match := _TOKEN_END.match(text, position, shared):
+        total, position = total + count(text[position : match.end()]), match.end()
+    tokens, begin, end = total, position, start
+    while end < len(text):
+        end = _slice_end(text, end)
+        tokens, begin = tokens + count(text[begin:end]), end
+    return _Counted(text, tokens, shared, start, position, total)
+
+
+def _slice_end(text: str, start: int) -> int:
+    """The end of the slice that begins at `start`, at most `SLICE_CHARS_MAX` characters later."""
+    full = start + SLICE_CHARS_MAX
+    if full >= len(text):
+        return len(text)
+    match = _TOKEN_END.match(text, start + SLICE_CHARS_MAX // 2, full + 1)
+    return match.end() if match else full
+
+
+# --- parts ---------------------------------------------------------------------------------------
+
+
+def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = "") -> list[int]:
+    """The cost of each part of a message for `model`, in order. The first one that costs anything
+    has what a chat template adds to the message. Raises UnknownTokenizer."""
+    if len(parts) == 1:
+        part = parts[0]
+        if (
+            part["type"] == "text"
+            and type(text := part.get("text")) is str
+            and len(text) <= SLICE_CHARS_MAX
+        ):
+            markup = find_rates(tokenizer, model).template.message if model else 0
+            return [short_counter(tokenizer)(text) + markup]
+    return with_markup(tokenizer, [count_part(tokenizer, part, model) for part in parts], model)
+
+
+def with_markup(tokenizer: str, counts: list[int], model: str) -> list[int]:
+    """`count_parts` from the results of `count_part`. Changes `counts`."""
+    markup = find_rates(tokenizer, model).template.message if model else 0
+    if markup and any(counts):
+        counts[counts.index(next(filter(None, counts)))] += markup
+    return counts
+
+
+def count_part(tokenizer: str, part: Mapping[str, Any], model: str = "") -> int:
+    """The cost of one part for `model`. Raises UnknownTokenizer."""
+    if part["type"] == "text" and isinstance(text := part.get("text"), str):
+        return count_text(tokenizer, text)
+    kind, rates = part_kind(part), find_rates(tokenizer, model)
+    if kind == UNSEEN:
+        return 0
+    if kind == REASONING:
+        return _count_reasoning(tokenizer, part, rates) if rates.template.reads_reasoning else 0
+    if kind == MEDIA:
+        return _count_media(tokenizer, _pieces(part)[0], rates)
+    if kind == PROVIDER_SUMMARY:
+        maker = summary_provider(part)
+        if maker == "anthropic":
+            return SUMMARY_FRAME_TOKENS + _count_object(tokenizer, part, rates)
+        if rates.provider not in ("", maker):
+            return 0  # OpenAI's encrypted summary is not sent to another provider.
+    if pieces := _tool_pieces(part, kind):
+        return _count_tool(tokenizer, part, pieces, rates)
+    return _count_object(tokenizer, part, rates)
+
+
+def _count_reasoning(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
+    """The cost of its text, or of encrypted reasoning, of which the text is at most a summary. A
+    signature counts only without a text: it then contains the reasoning."""
+    text = sent_reasoning(part)
+    if text is None:
+        return _count_object(tokenizer, part, rates)
+    separated = separate(part)
+    chars = max(separated.encrypted_chars, 0 if text.strip() else separated.signature_chars)
+    return max(count_text(tokenizer, text), _encrypted_tokens(chars, rates))
+
+
+def _encrypted_tokens(chars: int, rates: Rates) -> int:
+    return max(0, chars - rates.envelope_chars) // ENCRYPTED_CHARS_PER_TOKEN
+
+
+def _pieces(part: Mapping[str, Any]) -> list[Piece]:
+    return read_part(cast(Part, part), {}, 0)
+
+
+def _tool_pieces(part: Mapping[str, Any], kind: int) -> list[Piece]:
+    """The call and the result in a part of this kind, as the writers read them. Empty for all other
+    parts, and for a tool that the provider ran: that goes back as it came."""
+    if kind not in (CALL, RESULT, CALL_AND_RESULT):
+        return []
+    pieces = _pieces(part)
+    return [] if pieces[0].kind == OTHER or is_hosted(pieces[0]) else pieces
+
+
+def _count_tool(tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], rates: Rates) -> int:
+    results = [piece for piece in pieces if piece.kind == RESULT]
+    tokens = sum(_count_output(tokenizer, result, rates) for result in results)
+    if rates.signed_calls and pieces[0].signature:
+        tokens += base64_chars(pieces[0].signature.value) * 2 // 9  # billed: 4.7 characters a token
+    if rates.markup is None:
+        return tokens + _count_object(tokenizer, without_output(part) if results else part, rates)
+    return tokens + sum(
+        _count_markup(tokenizer, piece, rates.markup, rates.template.spaced) for piece in pieces
+    )
+
+
+def _count_output(tokenizer: str, result: Piece, rates: Rates) -> int:
+    sent = contents(result)
+    if isinstance(sent, str):
+        return count_text(tokenizer, _compact_json(sent) if rates.template.quotes_results else sent)
+    return sum(_count_media(tokenizer, piece, rates) for piece in sent)
+
+
+def _count_media(tokenizer: str, piece: Piece, rates: Rates) -> int:
+    """The cost of a file, or of a text that stands with files or in place of one."""
+    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, rates)
+    return count_text(tokenizer, cost) if isinstance(cost, str) else cost
+
+
+def _count_markup(tokenizer: str, piece: Piece, markup: Markup, spaced: bool) -> int:
+    """The cost of a call, or of a result without its output."""
+    tokens = count_text(tokenizer, piece.name)
+    if piece.kind == RESULT:
+        return tokens + markup.result
+    if markup.argument is None or not isinstance(piece.value, dict):
+        return tokens + markup.call + _count_value(tokenizer, piece.value, spaced)
+    arguments = (
+        markup.argument + count_text(tokenizer, name) + _count_value(tokenizer, value, spaced)
+        for name, value in piece.value.items()
+    )
+    return tokens + markup.call + sum(arguments)
+
+
+def _count_value(tokenizer: str, value: Any, spaced: bool) -> int:
+    if isinstance(value, str):
+        return count_text(tokenizer, value)
+    json = _compact_json(value)
+    return count_text(tokenizer, msgspec.json.format(json, indent=0) if spaced else json)
+
+
+def _count_object(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
+    """The cost of a part that a model gets as JSON, or of a part with binary data."""
+    json = _compact_json(part)
+    if not may_have_binary(json):
+        return _count_with_stubs(tokenizer, json, rates)
+    separated = separate(part)
+    media = sum(_count_media(tokenizer, _pieces(each)[0], rates) for each in separated.media)
+    hidden = _encrypted_tokens(separated.encrypted_chars, rates)
+    return _count_with_stubs(tokenizer, _compact_json(separated.text), rates) + hidden + media
+
+
+def _count_with_stubs(tokenizer: str, json: str, rates: Rates) -> int:
+    """A file in an unknown member costs what its content is: media, or else encrypted data."""
+    if SIGN not in json:
+        return count_text(tokenizer, json)
+    tokens = count_text(tokenizer, with_notes(json, ""))
+    for _, stub in find_stubs(json.encode()):
+        tokens += stub_tokens(stub, rates) or _encrypted_tokens(stub.base64_chars, rates)
+    return min(tokens, MEDIA_TOKENS_MAX)
+
+
+def count_outputs(
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = ""
+) -> dict[int, int]:
+    """The cost of the output alone, by position, for parts that contain a call and its result.
+
+    Clearing the result saves this cost. Raises UnknownTokenizer.
+    """
+    costs: dict[int, int] = {}
+    for position, part in enumerate(parts):
+        pieces = _tool_pieces(part, CALL_AND_RESULT) if part_kind(part) == CALL_AND_RESULT else []
+        if len(pieces) == 2:
+            costs[position] = _count_output(tokenizer, pieces[1], find_rates(tokenizer, model))
+    return costs
+
+
+def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: str = "") -> bool:
+    """Whether the part is a text or a result that a model gets as the string that it is. It then
+    costs `count_text` of that string, and a rest that does not depend on the string."""
+    if part["type"] == "text":
+        return True
+    match _tool_pieces(part, part_kind(part)):
+        case [Piece(value=str(text)) as piece] if piece.kind == RESULT and text.strip():
+            is_quoted = find_rates(tokenizer, model).template.quotes_results
+            return not (is_quoted or may_hold_media(text))
+    return False
+
+
+def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
+    """Whether counting these parts may block an event loop for too long: whether they have more
+    than `chars_max` characters, or may have a file to read. Stops at the limit."""
+    left = chars_max
+    pending: list[Any] = list(parts)
+    while pending:
+        value = pending.pop()
+        if isinstance(value, str):
+            left -= len(value)
+            if left >= 0 and may_hold_media(value):
+                return True
+        else:
+            left -= 8
+            if isinstance(value, Mapping):
+                if any(isinstance(value.get(name), str) for name in DATA_FIELDS):
+                    return True
+                pending.extend(value.values())
+            elif isinstance(value, (list, tuple)):
+                pending.extend(value)
+        if left < 0:
+            return True
+    return False
+
+
+def may_block(messages: bytes) -> bool:
+    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
+    return _PDF_START in messages
+
+
+_PDF_START = PDF_START.encode()
+
+
+def distribute(total: int, weights: Sequence[int]) -> list[int]:
+    """Spread `total` over `weights` by largest remainder: whole numbers, in proportion, whose sum
+    is `total`.
+
+    Equal remainders go to earlier positions. If all weights are 0, the shares are equal. Without
+    weights there are no shares. Raises ValueError if `total` or a weight is negative.
+    """
+    if total < 0 or any(weight < 0 for weight in weights):
+        raise ValueError("total and weights must not be negative")
+    if not weights:
+        return []
+    parts = list(weights) if any(weights) else [1] * len(weights)
+    whole = sum(parts)
+    shares = [total * part // whole for part in parts]
+    by_remainder = sorted(
+        range(len(parts)), key=lambda position: (-(total * parts[position] % whole), position)
+    )
+    for position in by_remainder[: total - sum(shares)]:
+        shares[position] += 1
+    return shares
+
+
+def _compact_json(value: Any) -> str:
+    try:
+        return str(msgspec.json.encode(value), "utf-8")
+    except UnicodeEncodeError:
+        # A lone surrogate. The HTTP layer refuses them, but counting must not fail either.
+        text = dumps(value, ensure_ascii=False, separators=(",", ":"))
+        return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+
+# --- tokenizers ----------------------------------------------------------------------------------
+
+PACKED_BYTES_MAX = 16 * 2**20
+"""Maximum size of unpacked ranks; o200k_base needs 1.6 MiB, gemma3 2.1."""
+
+WORDS_MAX: Final = 56 * 1024
+"""Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
+instance after random text, is emptied and fills again with the words in use."""
+
+
+class UnknownTokenizer(ValueError):
+    """The package has no such tokenizer. The message lists the available ones."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"Unknown tokenizer {name!r}; use one of {', '.join(TOKENIZERS)}.")
+
+
+TOKENIZERS: tuple[str, ...] = (
+    *(name for name in VOCABULARIES if name != "claude2"),
+    *ESTIMATES,
+)
+"""The names of the available tokenizers. The first is the default."""
+
+DEFAULT_TOKENIZER = TOKENIZERS[0]
+
+
+class _Tokenizer(NamedTuple):
+    encoding: tiktoken.Encoding
+    count_short: Callable[[str], int]
+
+
+def _build(name: str) -> _Tokenizer:
+    ranks, vocabulary = unpack(packed_ranks(name)), VOCABULARIES[name]
+    # Unlike `tiktoken.get_encoding`, this leaves no reference in tiktoken's registry.
+    built = tiktoken.Encoding(
+        name, pat_str=vocabulary.pattern, mergeable_ranks=ranks, special_tokens={}
+    )
+    # The encoding has copied the ranks into Rust and keeps this dictionary only for pickling, which
+    # is not used here. Emptying it frees 20 to 40 MiB.
+    ranks.clear()
+
+    def count(text: str) -> int:
+        return len(built.encode_ordinary(text))
+
+    return _Tokenizer(built, word_counter(count) if vocabulary.begins_at_blanks else count)
+
+
+CACHE: Final = VocabularyCache(_build)
+"""The loaded vocabularies of this process."""
+
+_VOCABULARY_OF: Final = {name: name for name in VOCABULARIES} | {
+    name: estimate.vocabulary for name, estimate in ESTIMATES.items()
+}
+
+
+async def load(tokenizer: str) -> None:
+    """Load a tokenizer without blocking the event loop; call this before counting there. Does not
+    pause if it is loaded. Raises UnknownTokenizer and `Overloaded`."""
+    await CACHE.load(_VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer))
+
+
+def encoding(name: str) -> tiktoken.Encoding:
+    """The encoding of a vocabulary. Safe from any thread. Raises as `load`."""
+    return CACHE.get(name if name in VOCABULARIES else _unknown(name)).encoding
+
+
+def short_counter(name: str) -> Callable[[str], int]:
+    """The function that counts short texts for a tokenizer or an estimate. It keeps the vocabulary
+    in memory. Safe from any thread. Raises as `load`."""
+    count = CACHE.get(_VOCABULARY_OF.get(name) or _unknown(name)).count_short
+    if (estimate := ESTIMATES.get(name)) is None:
+        return count
+    return lambda text: estimate.of(text, count(text))
+
+
+def _unknown(name: str) -> NoReturn:
+    raise UnknownTokenizer(name)
+
+
+def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
+    """A function that counts like `count_tokens`, which is tiktoken's own count of a text, but word
+    by word, with a table of known words. Safe from any thread; two threads may both count a new
+    word.
+
+    tiktoken spends most of its time on splitting a text by the encoding's pattern (Unicode classes,
+    a look-ahead), and the rest on tables of several megabytes that are cold between two requests.
+    Most texts consist of words that have occurred before, and their counts can be added up, because
+    the patterns start a new piece
+
+    - at the last of several blanks, if text follows,
+    - after the last line break in white space, if text follows that does not begin with a slash,
+    - at an ASCII mark after an ASCII letter or digit, except an apostrophe.
+
+    A word here is what lies between two such boundaries, so JSON and code have known words too.
+    tiktoken counts the new ones.
+
+    Invariants: the sum is exactly tiktoken's count of the whole text; a table has a fixed size; a
+    text of unknown words costs little more than counting it twice.
+    """
+    return WordCounter(count_tokens, WORDS_MAX).count
+
+
+def token_counter(name: str) -> Callable[[str], int]:
+    """tiktoken's own count of a text. Each call is a use of the vocabulary, so that it is not
+    dropped during a long count, and raises as `load`."""
+    return lambda text: len(encoding(name).encode_ordinary(text))
+
+
+def packed_ranks(name: str) -> bytes:
+    """The packed ranks of one of `VOCABULARIES`. Raises ValueError if they are damaged."""
+    file = resources.files("context_windows.tokens") / "ranks" / f"{name}.zst"
+    packed = zstandard.ZstdDecompressor().decompress(
+        file.read_bytes(), max_output_size=PACKED_BYTES_MAX
+    )
+    if hashlib.sha256(packed).hexdigest() != VOCABULARIES[name].packed_sha256:
+        raise ValueError(
+            f"the ranks of {name} in this installation are damaged; install the package again"
+        )
+    return packed
+
+
+def unpack(packed: bytes) -> dict[bytes, int]:
+    """Token → rank. Raises ValueError if the lengths do not add up.
+
+    Layout: a count `n` (32 bits, little endian), `n` lengths of one byte each, then the bytes of
+    the tokens. The rank of a token is its position. The format is a third smaller than the
+    published text (a line with base64 and a number per token) and loads three times as fast.
+    """
+    count = int.from_bytes(packed[:4], "little")
+    ranks: dict[bytes, int] = {}
+    start = 4 + count
+    for rank, length in enumerate(packed[4 : 4 + count]):
+        ranks[packed[start : start + length]] = rank
+        start += length
+    if start != len(packed) or len(ranks) != count:
+        raise ValueError("packed ranks are cut short or repeat a token")
+    return ranks

@@ -1,0 +1,277 @@
+"""The cost of images, files, audio and video: their measure times a rate (`rates`).
+
+A measure is the pixels of an image, the pages of a PDF, or the seconds of sound and video. The
+length of their base64 never counts. Nothing is fetched: a file at a URL has the default measure of
+its kind, unless its part states `width` and `height`, `pages` or `duration_s`. An inline file that
+cannot be read is estimated from its size, rather too high than too low.
+
+Files come from clients, so a library gets limited time and memory for each. A file that it cannot
+read within these limits has an unknown measure, which is not an error. No pixel, page or sample is
+decoded. The libraries are imported at their first use, because most nodes never need them.
+"""
+
+import io
+import logging
+import math
+import time
+from base64 import b64decode
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Final
+
+from context_windows.messages.file_members import media_type
+from context_windows.messages.file_stubs import Measures, Stub, parse_stub
+from context_windows.messages.media import (
+    BINARY_TYPES,
+    PDF,
+    UNREADABLE,
+    Claims,
+    Media,
+    document_text,
+    file_part,
+    media_kind,
+    parse_media,
+    read_claims,
+    text_in,
+)
+from context_windows.messages.shapes import Part
+from context_windows.tokens.rates import NO_MODEL, Rates, Size, find_rates
+
+DEFAULT_S: Final = 60
+"""Assumed length of sound or video at a URL."""
+
+BYTES_PER_S: Final = {"audio": 4_000, "video": 30_000}
+"""Assumed rates of an unreadable file: 32 kbit/s of speech, and 240 kbit/s of a small video."""
+
+PCM_BYTES_PER_S: Final = 32_000
+"""The lowest usual rate of sound without a header: 16 kHz, 16 bits."""
+
+PAGE_BYTES: Final = 10_000
+"""Assumed size of a page in an unreadable PDF, and in a document of another type."""
+
+GUESSED_PAGES_MAX: Final = 1_000
+"""No provider takes a longer document."""
+
+NOTE_TOKENS: Final = 10
+"""The cost of the note that a model gets in place of media that it does not read."""
+
+MEASURE_MAX: Final = 1_000_000
+"""Maximum credible width, height, number of seconds or number of pages. Larger values are
+ignored."""
+
+MEDIA_TOKENS_MAX: Final = 10_000_000
+"""Maximum cost of a part, for any size that it states. Equal to the largest budget of a context."""
+
+_MODEL_OF = {"anthropic": "claude-3", "google": "gemini-2.5"}
+
+
+def media_tokens(part: Part, media: Media | None, rates: Rates) -> int | str:
+    """The cost of a media part in tokens, or the text to count if it is a text file. `media` is
+    None if the part has no content that a provider could load. Never raises."""
+    if text := text_in(media) if media else document_text(part):
+        stub = parse_stub(media.data) if media else None
+        return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
+    claims = read_claims(part, MEASURE_MAX)
+    if rates is NO_MODEL:
+        models = (_MODEL_OF[name] for name in claims.providers if name in _MODEL_OF)
+        rates = find_rates("", next(models, ""))
+    media = media or Media(media_kind(part), "")
+    return min(MEDIA_TOKENS_MAX, _binary_tokens(media, claims, rates))
+
+
+def stub_tokens(stub: Stub, rates: Rates) -> int | None:
+    """The cost of a file in a member that no format knows; None unless its content is media."""
+    mime = media_type(stub)
+    if not mime.startswith(BINARY_TYPES):
+        return None
+    part = file_part(mime, stub.text)
+    cost = media_tokens(part, parse_media(part), rates)
+    return cost if isinstance(cost, int) else None
+
+
+def _binary_tokens(media: Media, claims: Claims, rates: Rates) -> int:
+    # Some hosts read documents for every model.
+    if rates.media is not None and media.kind not in (*rates.media, "file"):
+        return NOTE_TOKENS
+    if media.kind == "image":
+        return rates.image(_size(media, claims) or rates.unknown_size, claims.detail)
+    if media.kind == "file":
+        return math.ceil(claims.pages or _pages(media)) * rates.page or NOTE_TOKENS
+    seconds = claims.duration_s or _seconds(media)
+    if media.kind == "video":
+        return math.ceil(seconds) * rates.video_per_s
+    return math.ceil(seconds * rates.audio_per_s)
+
+
+def _size(media: Media, claims: Claims) -> Size | None:
+    if claims.width and claims.height:
+        return math.ceil(claims.width), math.ceil(claims.height)
+    measures, _ = _measure_media(media)
+    return measures[:2] if measures.width else None
+
+
+def _pages(media: Media) -> int:
+    measures, size = _measure_media(media)
+    if _is_unreadable(media, measures):
+        return 0
+    # A page of text may be much smaller. But it has a stream, which no encryption hides.
+    return measures.pages or min(GUESSED_PAGES_MAX, max(1 + size // PAGE_BYTES, measures.streams))
+
+
+def _is_unreadable(media: Media, measures: Measures) -> bool:
+    return media.mime == PDF and bool(media.data) and not (measures.pages or measures.streams)
+
+
+def _seconds(media: Media) -> float:
+    measures, size = _measure_media(media)
+    if not size:
+        return DEFAULT_S
+    if media.mime.lower().startswith(("audio/pcm", "audio/l16")):
+        return size / PCM_BYTES_PER_S
+    is_credible = 0 < measures.duration_s <= MEASURE_MAX
+    return measures.duration_s if is_credible else size / BYTES_PER_S[media.kind]
+
+
+# --- measuring files -----------------------------------------------------------------------------
+
+READ_S: Final = 0.2
+READ_S_PER_MB: Final = 0.5
+"""The CPU time after which reading a file ends: a share for each file, and one for its size."""
+
+STREAM_BYTES_MAX: Final = 4 << 20
+STREAM_RATIO_MAX: Final = 50
+"""Limits of a decompressed stream in a PDF: in bytes, and as a multiple of the file's size. They
+also limit the work between two checks of the time."""
+
+TRAILER_BYTES: Final = 4096
+"""A PDF without its end marker in so many last bytes is cut off."""
+
+MEASURES_MAX: Final = 16_384
+"""Number of files whose measures are kept. A window is read again after each append."""
+
+_measures: dict[bytes, int] = {}
+
+# Its warnings about a damaged file quote the content.
+logging.getLogger("pypdf").setLevel(logging.CRITICAL)
+
+
+def measure_content(content: bytes, count_text_file: Callable[[bytes], int]) -> Measures:
+    """All that can be known of a file of any type. `count_text_file` gives the tokens of a file of
+    text, and 0 for any other."""
+    if b"%PDF" in content[:1024]:
+        return _document_measures(content)
+    if size := image_size(content):
+        return Measures(*map(_limited, size))
+    if tokens := count_text_file(content):
+        return Measures(text_tokens=tokens)
+    return Measures(duration_s=duration_s(content) or 0.0)
+
+
+def _measure_media(media: Media) -> tuple[Measures, int]:
+    """The measures that matter for an inline file of this kind, and its size in bytes. A file that
+    lies elsewhere has neither."""
+    if stub := parse_stub(media.data):
+        return stub.measures, stub.size_bytes
+    content = b64decode(media.data)
+    if not content:
+        return Measures(), 0
+    if media.kind == "image":
+        return Measures(*image_size(content) or (0, 0)), len(content)
+    if media.kind == "file":
+        return _document_measures(content), len(content)
+    return Measures(duration_s=duration_s(content) or 0.0), len(content)
+
+
+def measure(media: Media) -> int:
+    """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown,
+    or `UNREADABLE`. This is for the limits of providers, and reads each file of a window once. Call
+    it in a worker thread: reading a file takes up to `READ_S` and its share of `READ_S_PER_MB`."""
+    key = blake2b(media.data.encode(), digest_size=16, person=media.mime.encode()[:16]).digest()
+    found = _measures.get(key)
+    if found is None:
+        measures = _measure_media(media)[0]
+        pages = UNREADABLE if _is_unreadable(media, measures) else measures.pages
+        if len(_measures) >= MEASURES_MAX:
+            _measures.clear()
+        _measures[key] = found = max(measures[:2]) if media.kind == "image" else pages
+    return found
+
+
+def _document_measures(content: bytes) -> Measures:
+    is_whole = b"%PDF" in content[:1024] and b"%%EOF" in content.rstrip(b"\0")[-TRAILER_BYTES:]
+    pages = pdf_pages(content) if is_whole else UNREADABLE
+    if pages is None:
+        return Measures(streams=max(1, content.count(b"endstream")))
+    return Measures(pages=_limited(max(0, pages)))
+
+
+def _limited(number: int) -> int:
+    return min(number, 2**32 - 1)
+
+
+def image_size(content: bytes) -> Size | None:
+    """The size of a raster image, None if it is unknown."""
+    import imagesize  # type: ignore[import-untyped]
+
+    if content.startswith(b"<"):
+        return None  # SVG, which needs a parser of XML
+    width, height = imagesize.get(_TimedFile(content), exif_rotation=False)
+    return (int(width), int(height)) if width > 0 and height > 0 else None
+
+
+def pdf_pages(content: bytes) -> int | None:
+    """The number of pages of a PDF, None if it is unknown. `UNREADABLE` if it needs a password."""
+    import pypdf
+
+    stream_bytes = min(STREAM_BYTES_MAX, STREAM_RATIO_MAX * len(content))
+    limits = pypdf.apply_configuration(
+        zlib_maximum_output_length=stream_bytes,
+        zlib_maximum_recovery_input_length=64 << 10,
+        lzw_maximum_output_length=stream_bytes,
+        brotli_maximum_output_length=stream_bytes,
+        run_length_maximum_output_length=stream_bytes,
+        stream_filters_maximum_length=2,
+        jbig2dec_binary=None,
+    )
+    try:
+        with limits:
+            try:
+                reader = pypdf.PdfReader(_TimedFile(content))
+            except pypdf.errors.DependencyError:  # Only AES can tell whether it has a password.
+                return UNREADABLE
+            if reader.is_encrypted and not reader.decrypt(""):
+                return UNREADABLE
+            # The root of the page tree states the number. To visit each page takes much longer.
+            stated = reader.root_object["/Pages"]["/Count"]  # type: ignore[index]
+            return int(stated) if stated > 0 else len(reader.pages) or None
+    except Exception:  # A damaged file raises errors of any type.
+        return None
+
+
+def duration_s(content: bytes) -> float | None:
+    """The length of sound or video in seconds, None if it is unknown, as for WebM."""
+    from tinytag import TinyTag
+
+    try:
+        tag = TinyTag.get(file_obj=_TimedFile(content), tags=False)
+    except Exception:  # A damaged file raises errors of any type.
+        return None
+    if content.startswith(b"RIFF") and tag.bitrate:
+        # A WAV that was written as a stream states no length, or the largest possible one.
+        by_size = len(content) * 8 / (tag.bitrate * 1000)
+        return min(tag.duration or by_size, by_size)
+    return tag.duration or None
+
+
+class _TimedFile(io.BytesIO):
+    """A file that cannot be read any more when its time is used up. A thread cannot be stopped from
+    outside."""
+
+    def __init__(self, content: bytes) -> None:
+        super().__init__(content)
+        self._deadline_s = time.thread_time() + READ_S + READ_S_PER_MB * len(content) / 1e6
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if time.thread_time() > self._deadline_s:
+            raise TimeoutError("The file takes too long to read.")
+        return super().read(size)

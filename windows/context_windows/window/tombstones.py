@@ -1,0 +1,132 @@
+"""Keeps a window valid when a message is erased, hidden or revised.
+
+Only `mark_erased_results` changes its input. Invariants of the results: no item is a tombstone,
+every result follows its call, and only calls at the end wait (W2).
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+
+from context_windows.messages.parts import RESULT
+from context_windows.window.items import (
+    LIST,
+    LIVE,
+    MARKER,
+    SYSTEM_ROLES,
+    Item,
+    edited,
+    marker_item,
+    position_after,
+)
+from context_windows.window.units import link, waiting_calls
+from context_windows.window.window import Window, joined
+
+
+def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
+    """The items without some messages, the reasoning that led to them and the results of their
+    calls. Calls that they had answered get a marker: they must not wait again, or an app would run
+    them twice."""
+    mine = {at for at, item in enumerate(items) if item.kind == LIVE and is_gone(item.seq)}
+    changed: dict[int, list[Item]] = {position: [] for position in mine}
+    links = link(items)
+    for caller, result in dict.fromkeys(links.pairs):
+        if caller in mine and result not in mine:
+            (item,) = changed.get(result, [items[result]])
+            changed[result] = [_without_results(item, items[caller].call_ids())]
+        elif result in mine and caller not in mine:
+            answered = [part.call_id for _, part in items[result].active_parts()]
+            ids = items[caller].call_ids()
+            changed[result] += [marker_item(items[caller].seq, at) for at in answered if at in ids]
+    for position in mine:
+        changed.update((each, []) for each in _reasoning_before(items, position))
+    return joined(
+        new for position, item in enumerate(items) for new in changed.get(position, (item,))
+    ).items
+
+
+def without_tombstones(items: list[Item]) -> list[Item]:
+    """The items of an earlier window, of which some may be tombstones by now."""
+    blank = [position for position, item in enumerate(items) if item.is_blank()]
+    if not blank:
+        return items
+    gone = {each for position in blank for each in _reasoning_before(items, position)}
+    return joined(item for position, item in enumerate(items) if position not in gone).items
+
+
+def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
+    """Give markers to the waiting calls of a window that was built from these messages, if a
+    tombstone behind them may have been a result. It no longer says which call it answered."""
+    calls = waiting_calls(window.open_calls)
+    newest = max([call.item.seq for call in calls], default=0)
+    if calls and any(
+        item.seq > newest and not item.parts and item.role not in {"assistant", *SYSTEM_ROLES}
+        for item in messages
+    ):
+        window.end_waiting()
+
+
+def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]:
+    """The items, with each returned one at its position in the history and between two units."""
+    scratch = joined(returned)
+    # Waiting calls never leave the window, so these no longer wait.
+    scratch.end_waiting()
+    blocks = _blocks(scratch.items)[::-1]
+    new: list[Item] = []
+    for block in _blocks(items):
+        while blocks and _is_before(blocks[-1][0], block[0]):
+            new += blocks.pop()
+        new += block
+    return joined([*new, *(item for block in reversed(blocks) for item in block)]).items
+
+
+def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
+    """The items with the next revision of a message. If they lack the message, because it was
+    blank, it goes before the first later one."""
+    mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
+    position = mine[-1] if mine else position_after(items, new.seq)
+    before = [item for item in items[:position] if not item.is_message(new.seq)]
+    if not mine:  # The calls before it may have got their markers only from the later messages.
+        while before and before[-1].kind == MARKER:
+            before.pop()
+    return joined([*before, new, *items[position + bool(mine) :]]).items
+
+
+def _is_before(returned: Item, item: Item) -> bool:
+    """A summary of the whole window begins at the seq of the system prompt."""
+    is_opening = item.kind == LIST or item.is_notes_block()
+    is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
+    is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
+    return (returned.seq < item.seq and not is_prompt) or is_first
+
+
+def _blocks(items: Sequence[Item]) -> list[list[Item]]:
+    """The items in the shortest runs that split no unit."""
+    blocks: list[list[Item]] = []
+    reach = -1
+    for position, unit in enumerate(link(items).unit_of):
+        if position > reach and (items[position].kind != MARKER or not blocks):
+            blocks.append([])
+        blocks[-1].append(items[position])
+        reach = max(reach, unit.positions[-1])
+    return blocks
+
+
+def _without_results(item: Item, call_ids: set[str]) -> Item:
+    """Joining would give such a result to an earlier call with the same id. It drops a marker."""
+    if item.kind != LIVE:
+        return item
+    parts = item.active_parts()
+    return edited(
+        item, skipped=[at for at, part in parts if part.kind == RESULT and part.call_id in call_ids]
+    )
+
+
+def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
+    """OpenAI refuses reasoning without the item that followed it."""
+    role = items[position].role
+    for earlier in reversed(range(position)):
+        item = items[earlier]
+        if item.kind == MARKER:
+            continue
+        if not (item.kind == LIVE and item.role == role and item.is_reasoning_alone()):
+            return
+        yield earlier
