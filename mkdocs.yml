@@ -34,6 +34,7 @@ nav:
   - Overview: index.md
   - Using it:
       - Quick start: using/quickstart.md
+      - The library: using/library.md
       - Console: using/console.md
       - Windows: using/windows.md
       - Formats: using/formats.md

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from context_windows.compaction.compactors import Webhook
-from context_windows.compaction.fitting import Replay, Stopped
 from context_windows.compaction.plan import Plan, Strategy
+from context_windows.compaction.trials import Stopped, Trial
 from context_windows.window.items import SUMMARY
 from support.contexts.window_messages import Message, assistant, user
 from support.disks.stored_shard import StoredShard
@@ -25,7 +25,7 @@ def test_a_replay_ends_with_the_window_of_a_context_with_the_same_settings() -> 
     context = whole.context("c")
     assert context is not None
     plan = replace(shard.machine.live_plan(context, 10_000), budget=200)
-    replay = Replay(context.window.items, plan)
+    replay = Trial(context.window.items, plan)
     assert [item.seq for item in replay.window.items] == shard.seqs()
     assert replay.rewrites == len(rewrites - {0})
     assert replay.calls == 31
@@ -39,7 +39,7 @@ def test_without_rewrites_a_call_repeats_everything_that_the_one_before_sent() -
         shard.append(user(6), assistant(6))
     context = shard.context("c")
     assert context is not None
-    replay = Replay(context.window.items, Plan(10_000, 1, 0.5, Strategy(), 100))
+    replay = Trial(context.window.items, Plan(10_000, 1, 0.5, Strategy(), 100))
     sizes = [1, 3, 5, 6]  # before each answer, and at the end
     cost = context.window.items[0].tokens
     assert replay.sent_tokens == cost * sum(sizes)
@@ -56,7 +56,7 @@ def test_w1_a_compactor_outside_leaves_a_replacement_of_its_maximum_size() -> No
     assert context is not None
     strategy = Strategy(manual=True, compactor=Webhook(url="https://example.com", max_tokens=50))
     plan = Plan(400, 0.7, 0.5, strategy, 10_000)
-    replay = Replay(context.window.items, plan)
+    replay = Trial(context.window.items, plan)
     summary, *rest = replay.window.items
     assert (summary.kind, summary.seq, summary.tokens) == (SUMMARY, 1, 50)
     assert [item.seq for item in rest] == [*range(summary.to_seq + 1, 61)]
@@ -77,7 +77,7 @@ def test_the_summary_of_earlier_turns_survives_a_long_turn_of_tool_calls() -> No
     assert context is not None
     strategy = Strategy(manual=True, compactor=Webhook(url="https://example.com"))
     plan = Plan(1000, 0.7, 0.5, strategy, 10_000)
-    earlier, question, later, *_ = Replay(context.window.items, plan).window.items
+    earlier, question, later, *_ = Trial(context.window.items, plan).window.items
     assert (earlier.kind, earlier.seq, earlier.to_seq) == (SUMMARY, 1, 24)
     assert (question.seq, later.kind, later.seq) == (25, SUMMARY, 26)
 
@@ -90,4 +90,4 @@ def test_a_replay_ends_when_nobody_waits_for_it() -> None:
     assert context is not None
     asked = iter((False, True))
     with pytest.raises(Stopped):
-        Replay(context.window.items, Plan(10_000, 1, 0.5, Strategy(), 100), lambda: next(asked))
+        Trial(context.window.items, Plan(10_000, 1, 0.5, Strategy(), 100), lambda: next(asked))

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from support.api.cluster_calls import send
+from support.machine.environments import OTHER_PYTHONS, PYTHON_SDKS
 from support.machine.project_tools import tool
 from support.machine.quick_start import follow_quick_start
 from support.nodes.processes import clean_environment, running_process
@@ -84,15 +85,36 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.install
+@pytest.mark.parametrize("program", [each.program for each in OTHER_PYTHONS])
+def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: str) -> None:
+    def run(*words: str | Path) -> None:
+        subprocess.run(words, cwd=tmp_path, env=clean_environment(PATH=""), check=True)
+
+    uv, python = (sys.executable, "-m", "uv", "--quiet"), tmp_path / "venv/bin/python"
+    install = *uv, "pip", "install", "-p", python, "--only-binary=:all:"
+    for folder in ("windows", "tests/library"):
+        ignored = shutil.ignore_patterns("build", "*.egg-info")
+        shutil.copytree(ROOT / folder, tmp_path / folder, ignore=ignored)
+    run(*uv, "venv", "-p", tool("programs").install(program) / "python", "venv")
+    run(*install, "--no-binary=context-windows", "./windows", "pytest")
+    shutil.rmtree(tmp_path / "windows")
+    run(python, "-m", "pytest", "-q", "-W", "error", "tests/library")
+    sdks = r"(?m)^(?:openai|anthropic|google-genai|langchain-core)==\S+"
+    run(*install, *re.findall(sdks, (ROOT / PYTHON_SDKS.lock).read_text()))
+    run(python, "tests/library/real_sdks.py", ROOT / "docs/using/library.md")
+
+
+@pytest.mark.slow
+@pytest.mark.install
 def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     """e2e/test_getting_started.py installs the chart and install.yaml."""
     image = "registry.example:5000/store:1.0"
     make = ["make", "dist", f"IMAGE={image}", f"ARGS=--output {tmp_path}"]
     subprocess.run(make, cwd=ROOT, env=clean_environment(), check=True)
     assert f"image: {image}\n" in (tmp_path / "install.yaml").read_text()
-    client, server = sorted(tmp_path.glob("*.whl"))
+    library, client, server = sorted(tmp_path.glob("*.whl"))
     assert re.search("-cp311-abi3-(manylinux|macosx)", server.name)
-    for wheel in (client, server):
+    for wheel in (library, client, server):
         with zipfile.ZipFile(wheel) as content:
             assert any(name.endswith("/licenses/LICENSE") for name in content.namelist())
     follow_quick_start(tmp_path)

@@ -36,7 +36,6 @@ from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
 from context_windows.errors import InvalidRequest
 from context_windows.formats.preamble import (
-    deferred_definitions,
     referenced_tools,
 )
 from context_windows.messages.parts import (
@@ -50,6 +49,7 @@ from context_windows.preparation.costs import (
     add_sent_beside,
     count_bare,
     count_cuts,
+    deferred_costs,
     defers,
     preamble_sizes,
     prepare_all,
@@ -192,12 +192,8 @@ def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
 
 
 async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
-    """What each deferred tool costs when a message loads it, by name."""
-
-    def count() -> dict[str, int]:
-        found = deferred_definitions(msgspec.json.decode(tools))
-        return {each["name"]: tokens.count_loaded_tool(tokenizer, each) for each in found}
-
+    """`deferred_costs`, in a thread if they are many."""
+    count = partial(deferred_costs, tools, tokenizer)
     await tokens.load(tokenizer)
     return await in_thread(count) if len(tools) > tokens.THREAD_CHARS_MIN else count()
 

@@ -8,6 +8,7 @@
   chooses the task and the results that stay.
 - `selection` chooses the range for a model or a webhook. `compactors` has their settings and their
   runs. The server makes the calls.
-- `fitting` tries another plan on a window or a conversation, for reads and previews.
+- `replay` makes the window of a whole history, and `trials` compares policies with it. `fitting`
+  gives a stored window another plan.
 - `explanations` says why a message left the window.
 """

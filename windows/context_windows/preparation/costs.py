@@ -12,6 +12,7 @@ from context_windows import formats, tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
 from context_windows.formats.preamble import (
+    deferred_definitions,
     deferring_format,
     definitions,
     referenced_tools,
@@ -50,8 +51,14 @@ def defers(tools: bytes) -> bool:
     return b'"defer_loading"' in tools
 
 
+def deferred_costs(tools: bytes, tokenizer: str) -> Mapping[str, int]:
+    """What each deferred tool costs when a message loads it, by name."""
+    found = deferred_definitions(msgspec.json.decode(tools))
+    return {each["name"]: tokens.count_loaded_tool(tokenizer, each) for each in found}
+
+
 def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
-    """As `count_preamble`, at once and in this thread."""
+    """What the instructions and the tools cost."""
     instructions = msgspec.json.decode(preamble.instructions or b'""')
     texts = [instructions] if isinstance(instructions, str) else [b["text"] for b in instructions]
     said = MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_text(tokenizer, text) for text in texts)
@@ -70,7 +77,9 @@ def prepare_all(
     strategy: Strategy = DEFAULT_STRATEGY,
     deferred: Mapping[str, int] = NO_COSTS,
 ) -> tuple[PreparedMessage, ...]:
-    """As `MessagePreparer.make`, at once and in this thread."""
+    """The messages with their costs for a model. `has_key`: whether each needs a digest.
+    `strategy` may ask for compressed results, and for the costs in a list. `deferred` is the result
+    of `deferred_costs`."""
     return tuple(
         [_prepare(message, tokenizer, has_key, model, strategy, deferred) for message in messages]
     )

@@ -12,13 +12,16 @@ from msgspec import Meta
 
 from context_windows import formats
 from context_windows.errors import InvalidRequest
+from context_windows.formats.media_rules import unix_s
 from context_windows.formats.turns import message_members
 from context_windows.formats.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
     TokenUsage,
+    is_summed,
     read_counts,
 )
+from context_windows.messages.parts import check_part
 from context_windows.messages.shapes import FormatError, object_or_empty
 from context_windows.preparation.fields import (
     SEQ_MAX,
@@ -156,6 +159,62 @@ def check_format(format: str, field: str = "format") -> None:
             field=field,
             formats=list(formats.FORMATS),
         )
+
+
+def read_message(data: bytes, field: str) -> NewMessage:
+    """The message in this JSON, whose shape tells its format. `field` is its path for errors.
+    Raises `InvalidRequest`."""
+    if text := text_message(raw := msgspec.Raw(data)):
+        return NewMessage(text.role, [{"type": "text", "text": text.content}])
+    return checked_message(parse_message(raw, None, field), field)
+
+
+def checked_message(body: MessageBody, field: str) -> NewMessage:
+    """Validate the result of `parse_message`, apart from its size. Raises `InvalidRequest`."""
+    role = body.role
+    if role not in ROLES and (len(role) > 32 or not ROLE_CHARACTERS.issuperset(role)):
+        raise InvalidRequest(
+            f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
+        )
+    parts, metadata = body.parts, body.metadata or {}
+    if body.erased and (parts or metadata or body.open or body.pinned):
+        raise InvalidRequest(
+            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
+            " a message, DELETE it.",
+            field=f"{field}.erased",
+        )
+    if not parts and not body.erased:
+        raise InvalidRequest(f"{field}.parts needs at least one part.", field=f"{field}.parts")
+    for index, part in enumerate(parts):
+        # Fast path: most parts are plain text. They need no field name for errors.
+        if part.get("type") != "text" or type(part.get("text")) is not str:
+            try:
+                check_part(part, f"{field}.parts[{index}]")
+            except FormatError as error:
+                raise InvalidRequest(str(error), field=error.field) from None
+    if body.open and body.id is None:
+        raise InvalidRequest(
+            f"{field}.open needs an id, with which later appends replace the message.",
+            field=f"{field}.open",
+        )
+    usage = parse_usage(body.usage, metadata, field) if body.usage else None
+    is_of_window = body.inserted_at is None and body.usage and not is_summed(body.usage)
+    return NewMessage(
+        role=role,
+        parts=parts,
+        metadata=metadata,
+        token_count=body.token_count if parts else 0,
+        id=body.id,
+        pinned=body.pinned is True,
+        source=body.source if parts else None,
+        open=body.open is True,
+        usage=usage,
+        billed_tokens=usage.input_tokens if usage and is_of_window else 0,
+        at_ms=max(0, round(1000 * unix_s(body.inserted_at))) if body.inserted_at else 0,
+        seq=body.seq,
+        parent=body.parent,
+        hidden=body.hidden is True,
+    )
 
 
 def text_message(data: msgspec.Raw) -> TextMessage | None:

@@ -80,7 +80,7 @@ def check_room(sizes: Sizes, token_budget: int) -> None:
         raise Unprocessable(
             f"The instructions ({sizes.instructions} tokens) and tools ({sizes.tools} tokens) leave"
             f" no room for messages in a budget of {token_budget}; shorten them or raise"
-            " token_budget.",
+            " the budget.",
             field="instructions" if sizes.instructions > sizes.tools else "tools",
             tokens=sizes.tokens,
             token_budget=token_budget,

@@ -28,25 +28,17 @@ from context_node.http.schema.queries import StreamQuery
 from context_node.state.api.errors import TooLarge
 from context_windows import formats
 from context_windows.errors import InvalidRequest, Unprocessable
-from context_windows.formats.media_rules import unix_s
-from context_windows.formats.usage import (
-    is_summed,
-)
-from context_windows.messages.parts import check_part
-from context_windows.messages.shapes import FormatError
 from context_windows.preparation.invalid_values import (
     as_clause,
     invalid_value,
     not_utf8,
 )
 from context_windows.preparation.new_messages import (
-    ROLE_CHARACTERS,
-    ROLES,
     MessageBody,
     NewMessage,
     check_format,
+    checked_message,
     parse_message,
-    parse_usage,
     text_message,
 )
 
@@ -332,32 +324,13 @@ def read_message(
 def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimits) -> NewMessage:
     """Validate one message. `body_bytes` is the size of the whole request; if it is within a limit,
     the message need not be measured."""
-    role = body.role
-    if role not in ROLES and (len(role) > 32 or not ROLE_CHARACTERS.issuperset(role)):
-        raise InvalidRequest(
-            f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
-        )
     parts, metadata = body.parts, body.metadata or {}
-    if body.erased and (parts or metadata or body.open or body.pinned):
-        raise InvalidRequest(
-            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
-            " a message, DELETE it.",
-            field=f"{field}.erased",
-        )
-    if not parts and not body.erased:
-        raise InvalidRequest(f"{field}.parts needs at least one part.", field=f"{field}.parts")
     if len(parts) > limits.parts_max:
         raise TooLarge(
             f"A message may have at most {limits.parts_max} parts; {field} has {len(parts)}.",
             field=f"{field}.parts",
         )
-    for index, part in enumerate(parts):
-        # Fast path: most parts are plain text. They need no field name for errors.
-        if part.get("type") != "text" or type(part.get("text")) is not str:
-            try:
-                check_part(part, f"{field}.parts[{index}]")
-            except FormatError as error:
-                raise InvalidRequest(str(error), field=error.field) from None
+    message = checked_message(body, field)
     if metadata and body_bytes > limits.metadata_bytes_max:
         check_metadata(metadata, f"{field}.metadata", limits.metadata_bytes_max)
     if body_bytes > limits.message_bytes_max:
@@ -372,29 +345,7 @@ def new_message(body: MessageBody, field: str, body_bytes: int, limits: HttpLimi
         raise InvalidRequest(
             f"{field}.id has more than {limits.id_bytes_max} bytes.", field=f"{field}.id"
         )
-    if body.open and body.id is None:
-        raise InvalidRequest(
-            f"{field}.open needs an id, with which later appends replace the message.",
-            field=f"{field}.open",
-        )
-    usage = parse_usage(body.usage, metadata, field) if body.usage else None
-    is_of_window = body.inserted_at is None and body.usage and not is_summed(body.usage)
-    return NewMessage(
-        role=role,
-        parts=parts,
-        metadata=metadata,
-        token_count=body.token_count if parts else 0,
-        id=body.id,
-        pinned=body.pinned is True,
-        source=body.source if parts else None,
-        open=body.open is True,
-        usage=usage,
-        billed_tokens=usage.input_tokens if usage and is_of_window else 0,
-        at_ms=max(0, round(1000 * unix_s(body.inserted_at))) if body.inserted_at else 0,
-        seq=body.seq,
-        parent=body.parent,
-        hidden=body.hidden is True,
-    )
+    return message
 
 
 def check_metadata(metadata: dict[str, Any], field: str, bytes_max: int) -> None:

@@ -47,20 +47,22 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import changed_configs, first_config
 from context_node.state.shard.shard_state import ShardState
-from context_windows.compaction.fitting import Replay
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
+from context_windows.compaction.trials import Trial
 from context_windows.errors import Unprocessable
 from context_windows.formats import PARTS
+from context_windows.formats.media_rules import unix_s
+from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import encode_json, shown_part
+from context_windows.preparation.histories import History
+from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import (
     LIVE,
     SUMMARY,
     SYSTEM_ROLES,
-    Info,
     Item,
     info_decoder,
-    live_item,
 )
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
@@ -191,24 +193,19 @@ class Compactions(Operations):
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
         state = replica.machine
-        error, own = 0, NO_PREAMBLE
-        if request.messages:
+        error, own, messages = 0, NO_PREAMBLE, dict(enumerate(request.messages, 1))
+        if messages:
             now = first_config(
                 PutConfig(context_id, 0, self.rules, command.defaults), state.policies
             )
             new = first_config(command, state.policies)
-            tools = tools_in_force(replica, new, request.settings.tools or b"")
-            prepared_messages = await self.preparer.make(
-                request.messages, new.tokenizer, model=new.model, tools=tools
-            )
-            items = _to_items(prepared_messages)
         else:
             await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
             context = require_context(replica, context_id)
             now = context.meta.config
             new, _ = changed_configs(context.meta, command, state.policies)
             error, own = calibration(context.meta), context.preamble
-            items = await self._newest(replica, context)
+            messages = await self._newest(replica, context)
         trials = []
         has_ended = Event()
         try:
@@ -219,15 +216,17 @@ class Compactions(Operations):
                 extra = preamble.sizes.tokens + opening_tokens(config) + error
                 budget = config.token_budget - extra
                 plan = state.build_plan(config, budget, self.rules.window_items_max)
-                trial = partial(_trial, items, plan, config, preamble, extra, variant)
+                counting = config.tokenizer, False, config.model, plan.strategy, preamble.tools
+                prepared = await self.preparer.make([*messages.values()], *counting)
+                history = History(prepared.__getitem__, [*messages])
+                trial = partial(_trial, history, plan, config, preamble, extra, variant)
                 trials.append(await asyncio.to_thread(trial, is_stopped=has_ended.is_set))
         finally:
             has_ended.set()  # A thread does not end with the task that waits for it.
-        first, last = (items[0].seq, items[-1].seq) if items else (1, 0)
-        return PolicyPreview(first, last, *trials)
+        return PolicyPreview(min(messages, default=1), max(messages, default=0), *trials)
 
-    async def _newest(self, replica: Replica, context: Context) -> list[Item]:
-        """The newest messages of the active branch, as they would join a window."""
+    async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
+        """By seq, the newest messages of the active branch, as if they were to be appended."""
         await replica.stored()
         pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
@@ -241,10 +240,7 @@ class Compactions(Operations):
             await next_slice()
         while size > REPLAYED_BYTES_MAX and len(rows) > 1:
             size -= len(rows.pop(0).body)
-        return await in_slices(
-            live_item(row.seq, row.body, info_decoder.decode(row.info), row.seq in pinned)
-            for row in rows
-        )
+        return dict(await in_slices((row.seq, _as_new(row, row.seq in pinned)) for row in rows))
 
 
 def _check_replaced_files(
@@ -271,20 +267,22 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
     return msgspec.structs.replace(preamble, sizes=await count_preamble(preamble, config.tokenizer))
 
 
-def _to_items(prepared_messages: Sequence[PreparedMessage]) -> list[Item]:
-    """Messages that are in no history, as they would join a window."""
-    items = []
-    is_beginning = True
-    for seq, prepared in enumerate(prepared_messages, 1):
-        is_prompt = is_beginning and prepared.role in SYSTEM_ROLES
-        is_beginning = is_prompt or (
-            is_beginning and all(part.is_unseen() for part in prepared.parts)
-        )
-        info = Info(prepared.role, prepared.tokens, prepared.parts, seq, is_prompt)
-        items.append(
-            live_item(seq, b'{"seq":%d,%b}' % (seq, prepared.fields), info, prepared.pinned)
-        )
-    return items
+def _as_new(row: StoredMessage, is_pinned: bool) -> NewMessage:
+    """A stored message without the costs that were counted for its context's settings."""
+    stored, info = msgspec.json.decode(row.body), info_decoder.decode(row.info)
+    # Only the server's count has an overhead.
+    is_given = info.tokens == sum(part.tokens for part in info.parts)
+    return NewMessage(
+        info.role,
+        stored["parts"],
+        stored["metadata"],
+        token_count=info.tokens if is_given else None,
+        id=stored.get("id"),
+        pinned=is_pinned,
+        source=stored.get("source"),
+        at_ms=round(1000 * unix_s(stored["inserted_at"])),
+        file_key=min(file_keys([row.body]), default=""),
+    )
 
 
 def _trial(
@@ -296,10 +294,10 @@ def _trial(
     variant: Variant | None,
     is_stopped: Callable[[], bool],
 ) -> TrialResult:
-    replay = Replay(items, plan, is_stopped)
+    trial = Trial(items, plan, is_stopped)
     last_seq = items[-1].seq if items else 0
     metadata = window_metadata(
-        replay.window,
+        trial.window,
         plan,
         version=0,
         last_seq=last_seq,
@@ -308,18 +306,16 @@ def _trial(
         extra_tokens=extra,
         preamble=preamble,
     )
-    leaves = without(_messages(items), _messages(replay.window.items))
-    covered = merged(
-        (item.seq, item.to_seq) for item in replay.window.items if item.kind == SUMMARY
-    )
+    leaves = without(_messages(items), _messages(trial.window.items))
+    covered = merged((item.seq, item.to_seq) for item in trial.window.items if item.kind == SUMMARY)
     return TrialResult(
         used_tokens=metadata.used_tokens,
         over_budget=metadata.over_budget,
         leaves=leaves,
         summarized=without(leaves, without(leaves, covered)),
-        window=variant.whole(metadata, replay.window.items, preamble) if variant else UNSET,
-        rewrites=replay.rewrites,
-        stable_share=round(replay.cached_tokens / max(1, replay.sent_tokens), 3),
+        window=variant.whole(metadata, trial.window.items, preamble) if variant else UNSET,
+        rewrites=trial.rewrites,
+        stable_share=round(trial.cached_tokens / max(1, trial.sent_tokens), 3),
     )
 
 

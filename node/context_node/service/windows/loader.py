@@ -25,7 +25,7 @@ from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.refills import Wanted
 from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
 from context_node.state.apply.erasures import RETURNING_BYTES_MAX
-from context_node.state.apply.pins import UNIT_REACH, find_unit, newest_callers, with_unit
+from context_node.state.apply.pins import find_unit, newest_callers, with_unit
 from context_node.state.apply.recounts import recounted_items
 from context_node.state.apply.rewrites import restored_item
 from context_node.state.apply.switches import pinned_seqs, told_ranges, whole_messages
@@ -41,18 +41,13 @@ from context_windows.window.extents import Extent, held_ranges, restore_items, t
 from context_windows.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
 from context_windows.window.preambles import Preamble
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.returns import CALL_REACH, CALLS_MAX, UNIT_REACH
 from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
 """Size of the messages on each side of a message at which the search for its unit ends."""
 
-CALL_REACH = 1_000
-"""Number of the newest messages in which the call of a late result is searched."""
-
-CALLS_MAX = 16
-"""Maximum number of calls that one append brings back. The results of others stay in the history
-only."""
 
 REPLAYED_HERE_MAX = 50
 """Number of messages above which a thread compacts a refill. Each may cause a compaction."""

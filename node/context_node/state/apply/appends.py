@@ -53,7 +53,7 @@ from context_node.state.shard.shard_state import CommandOutcome, Event, ShardSta
 from context_windows.compaction.lists import without_entries
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT
+from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.messages.texts import said_text
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -67,6 +67,7 @@ from context_windows.window.items import (
     live_item,
     timestamp,
 )
+from context_windows.window.returns import missing_calls
 from context_windows.window.tombstones import with_revision
 from context_windows.window.units import link
 from context_windows.window.window import Window
@@ -265,35 +266,6 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         items=window.count - rest.count,
     )
     return former, rest
-
-
-def missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
-    """The ids of results in `messages` for which neither the window nor an earlier
-    prepared message has a call."""
-    for message in messages:
-        for part in message.parts:
-            if part.kind == RESULT:
-                return _missing_calls(window, messages)
-    return []
-
-
-def _missing_calls(window: Window, messages: Sequence[PreparedMessage]) -> list[str]:
-    known: set[str] = set()
-    missing: dict[str, None] = {}
-    for message in messages:
-        for part in message.parts:
-            if part.kind in (CALL, CALL_AND_RESULT):
-                known.add(part.call_id)
-            elif (
-                part.kind == RESULT
-                and part.call_id not in known
-                and part.call_id not in window.open_calls
-            ):
-                missing[part.call_id] = None
-    if not missing:
-        return []
-    links = link(window.items)
-    return [each for each in missing if each not in links.results and each not in links.open_calls]
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:

@@ -21,7 +21,6 @@ from context_node.state.apply.appends import note_question
 from context_node.state.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ, erase
 from context_node.state.apply.files import end_upload
 from context_node.state.apply.patched_metadata import put_rows
-from context_node.state.apply.pins import UNIT_REACH
 from context_node.state.apply.recounts import upper_bound
 from context_node.state.shard.changes import Found, LoadedBatch, StoredRows
 from context_node.state.shard.commands import (
@@ -53,6 +52,7 @@ from context_windows.compaction.plan import NOTHING, compact
 from context_windows.errors import Unprocessable
 from context_windows.window.items import LIVE
 from context_windows.window.preambles import NO_PREAMBLE
+from context_windows.window.returns import UNIT_REACH
 
 INTERRUPTED = "The copy of the context was interrupted, and nothing was created; retry."
 

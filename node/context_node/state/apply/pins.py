@@ -1,8 +1,7 @@
 """Pins, and the units that return to a window for a pin or for a late result.
 
 A pinned message that had left the window comes back with its unit. The leader finds the unit in the
-history with `find_unit` and sends it with the command. Only `pin` changes the context. Invariant: a
-returned call has its result or a marker (W2).
+history with `find_unit` and sends it with the command. Only `pin` changes the context.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -20,9 +19,8 @@ from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
 from context_windows.messages.parts import CALL, CALL_AND_RESULT
-from context_windows.window.items import LIVE, MARKER, Item, edited, info_decoder
-from context_windows.window.units import Unit, is_undisturbed, link
-from context_windows.window.window import Window, joined
+from context_windows.window.items import Item, edited, info_decoder
+from context_windows.window.returns import unit_items, with_unit_items
 
 
 def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
@@ -89,27 +87,11 @@ def _has_parts(message: StoredMessage) -> bool:
     return len(message.skipped) < len(info_decoder.decode(message.info).parts)
 
 
-UNIT_REACH = 256
-"""Messages before and after a message that are searched for its calls and results."""
-
-
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """The unit that holds message `seq`, or only its call `call_id`, in window order. `rows` is the
-    history around it. A message with several results may hold several units. A message that is in
-    no window comes back alone, without parts."""
-    window = joined(map(restored_item, rows))
+    """`unit_items` for stored messages. A message that is in no window comes back alone, without
+    parts."""
     by_seq = {row.seq: row for row in rows}
-    wanted: dict[int, Unit] = {}
-    for position, unit in enumerate(link(window.items).unit_of):
-        item = window.items[position]
-        if item.kind == LIVE and item.seq == seq and (not call_id or call_id in item.call_ids()):
-            wanted[id(unit)] = unit
-            if call_id:
-                break
-    positions = sorted(position for unit in wanted.values() for position in unit.positions)
-    members = [
-        window.items[position] for position in positions if window.items[position].kind == LIVE
-    ]
+    members = unit_items(map(restored_item, rows), seq, call_id)
     if not members and seq in by_seq:
         parts = tuple(range(len(info_decoder.decode(by_seq[seq].info).parts)))
         return [msgspec.structs.replace(by_seq[seq], skipped=parts)]
@@ -129,46 +111,7 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """The items with a unit at its position in the history. It replaces the parts that are still in
-    the window. None if other messages use the ids of its calls."""
-    pinned = {pinned_seq, *(item.seq for item in items if item.pinned)}
-    block = _block(restored, pinned)
-    if not block:
-        return list(items)
-    gone = _find_positions(items, block)
-    rest = [item for index, item in enumerate(items) if index not in gone]
-    first = min(item.seq for item in block)
-    # Between two units, so that no result is separated from its call.
-    starts = (unit.positions[0] for unit in link(rest).units)
-    later = (index for index in starts if rest[index].kind != MARKER and rest[index].seq > first)
-    position = next(later, len(rest))
-    new = [*rest[:position], *block, *rest[position:]]
-    return new if is_undisturbed(items, new) else None
-
-
-def _block(restored: Sequence[StoredMessage], pinned: set[int]) -> list[Item]:
-    scratch = Window()
-    scratch.replace_items(
-        edited(restored_item(message, pinned=message.seq in pinned), skipped=message.skipped)
-        for message in filter(_has_parts, restored)
-    )
-    # Waiting calls never leave the window, so the calls of this unit no longer wait.
-    scratch.end_waiting()
-    return scratch.items
-
-
-def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
-    """The positions of those parts of `block` that are still in the window, and of the markers for
-    their missing results."""
-    parts = {
-        (item.seq, part) for item in block if item.kind == LIVE for part, _ in item.active_parts()
-    }
-    gone = {
-        position
-        for position, item in enumerate(items)
-        if item.kind == LIVE and any((item.seq, part) in parts for part, _ in item.active_parts())
-    }
-    left = {id(items[position]) for position in gone}
-    open_calls = [call for calls in link(items).open_calls.values() for call in calls]
-    markers = {id(call.marker) for call in open_calls if id(call.item) in left}
-    return gone | {position for position, item in enumerate(items) if id(item) in markers}
+    """`with_unit_items` for the result of `find_unit`."""
+    rows = filter(_has_parts, restored)
+    unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]
+    return with_unit_items(items, unit, pinned_seq)

@@ -1,0 +1,302 @@
+"""`fit`, `count` and `convert`. These tests need nothing but the library and pytest."""
+
+import copy
+import json
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from context_windows import (
+    Cache,
+    FittedWindow,
+    FitWarning,
+    InvalidPolicy,
+    InvalidRequest,
+    Unprocessable,
+    convert,
+    count,
+    fit,
+)
+from context_windows.api import requests, windows
+from context_windows.compaction.replay import Replay
+from context_windows.formats import FORMATS
+
+Json = dict[str, Any]
+
+MODEL = "gpt-5.2"
+HELLO = {"role": "user", "content": "Hello"}
+TOOLS = [{"type": "function", "function": {"name": "find", "parameters": {"type": "object"}}}]
+PICTURE = (
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAA"
+    "DUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg=="
+)
+
+
+def chat(turns: int, topic: str = "order") -> list[Json]:
+    """A system prompt, and turns of a question, a call, its result and an answer."""
+    messages: list[Json] = [{"role": "system", "content": "You help with orders."}]
+    for turn in range(turns):
+        find = {"name": "find", "arguments": json.dumps({"id": f"AB{turn}12X"})}
+        call = {"id": f"call_{turn}", "type": "function", "function": find}
+        messages += [
+            {"role": "user", "content": f"Where is my {topic} number {turn}?"},
+            {"role": "assistant", "content": None, "tool_calls": [call]},
+            {"role": "tool", "tool_call_id": call["id"], "content": f"In depot {turn}. " * 10},
+            {"role": "assistant", "content": f"It is in depot {turn}."},
+        ]
+    return messages
+
+
+def everything(window: FittedWindow) -> str:
+    return json.dumps([dict(window), window.used_tokens, window.omitted, window.waits_for])
+
+
+def test_a_short_history_goes_to_the_model_as_it_is() -> None:
+    window = fit(chat(2), model=MODEL, tools=TOOLS)
+    assert dict(window) == {"messages": chat(2), "tools": TOOLS}
+    assert window.used_tokens == count(chat(2), model=MODEL, tools=TOOLS)
+    assert (window.omitted, window.over_budget, window.ends_with) == ([], False, "assistant")
+
+
+def test_w1_a_long_history_loses_its_oldest_turns_and_says_which() -> None:
+    messages = chat(30)[:-1]
+    window = fit(messages, model=MODEL, budget=1_000)
+    evicted = [each["index"] for each in window.omitted if each["code"] == "evicted"]
+    assert evicted == [*range(1, len(evicted) + 1)] and len(evicted) % 4 == 0
+    assert window.messages == [messages[0], *messages[len(evicted) + 1 :]]
+    assert 400 < window.used_tokens == count(window.messages, model=MODEL) <= 1_000
+
+
+def test_w4_a_window_grows_at_its_end_between_few_compactions() -> None:
+    messages = chat(50)
+    sent = [fit(messages[:end], model=MODEL, budget=2_000).messages for end in range(2, 200, 2)]
+    breaks = sum(new[: len(old)] != old for old, new in pairwise(sent))
+    assert 1 <= breaks <= 6
+
+
+@pytest.mark.parametrize("format", FORMATS)
+@pytest.mark.parametrize("policy", ["last_n", "agent", "semantic"])
+def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
+    messages, warm = chat(14), Cache()
+    settings: Json = {"model": MODEL, "budget": 700, "policy": policy, "format": format}
+    edited = [*messages[:5], {**messages[5], "content": "Never mind."}, *messages[6:]]
+    steps: list[tuple[list[Json], Json]] = [(messages[:end], {}) for end in range(1, 57, 5)]
+    steps += [(edited, {}), (messages, {}), (messages[:20], {}), (messages[9:], {})]
+    others = {"budget": 800}, {"instructions": "Be brief."}, {"instructions": "Be kind."}
+    steps += [(messages, other) for other in (*others, {"tools": TOOLS}, {"model": "gpt-4"}, {})]
+    for history, other in steps:
+        cached, cold = (fit(history, cache=each, **settings | other) for each in (warm, Cache(0)))
+        assert everything(cached) == everything(cold)
+
+
+def test_another_process_makes_the_same_window() -> None:
+    script = (
+        "import json, sys; from context_windows import fit\n"
+        f"window = fit(json.load(sys.stdin), model={MODEL!r}, budget=900, policy='agent')\n"
+        "loaded = {'context_node', 'contextstore', 'aiohttp', 'apsw'} & set(sys.modules)\n"
+        "print(json.dumps([window.messages, sorted(loaded)]))"
+    )
+    for end in range(1, 120):
+        window = fit(chat(30)[:end], model=MODEL, budget=900, policy="agent")
+    said = subprocess.check_output(
+        [sys.executable, "-c", script], input=json.dumps(chat(30)[:119]), text=True
+    )
+    assert json.loads(said) == [window.messages, []]
+
+
+def test_a_call_counts_replays_and_writes_only_what_is_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    messages, cache, done = chat(40), Cache(), list[str]()
+
+    def noted(name: str, function: Any) -> Any:
+        return lambda *arguments: done.append(name) or function(*arguments)
+
+    def work(history: list[Json], **settings: Any) -> tuple[int, ...]:
+        done.clear()
+        fit(history, model=MODEL, budget=30_000, cache=cache, **settings)
+        return tuple(map(done.count, ("counted", "replayed", "begun")))
+
+    monkeypatch.setattr(windows, "prepare_all", noted("counted", windows.prepare_all))
+    monkeypatch.setattr(Replay, "append_next", noted("replayed", Replay.append_next))
+    monkeypatch.setattr(requests, "_begin", noted("begun", requests._begin))
+    assert work(messages[:100]) == (100, 100, 1)
+    assert work(messages[:102]) == (2, 2, 0)
+    assert work([*messages[:101], HELLO]) == (1, 2, 0), "from the first call"
+    assert work([HELLO, *messages[1:102]]) == (0, 102, 1)
+    assert work(messages[:102], instructions="Be brief.") == (0, 102, 1)
+
+
+def test_neither_the_history_nor_the_cache_shares_anything_with_a_result() -> None:
+    messages, cache = chat(3), Cache()
+    instructions = [{"type": "text", "text": "Be brief.", "cache_control": {"type": "ephemeral"}}]
+    settings: Json = {"format": "anthropic", "instructions": instructions, "tools": TOOLS}
+    before = copy.deepcopy((messages, settings))
+
+    def spoil(value: Any) -> None:
+        for each in value.values() if isinstance(value, dict) else value:
+            if isinstance(each, dict | list):
+                spoil(each)
+        value.clear()
+
+    for end in range(len(messages) + 1):
+        cold = fit(messages[:end], model="claude-opus-4-5", cache=Cache(0), **settings)
+        warm = fit(messages[:end], model="claude-opus-4-5", cache=cache, **settings)
+        assert everything(warm) == everything(cold)
+        spoil([dict(warm), warm.omitted])
+    assert (messages, settings) == before
+
+
+def test_threads_share_a_small_cache_which_stays_within_its_size() -> None:
+    cache = Cache(100_000)
+
+    def talk(topic: str, cache: Cache = cache) -> list[str]:
+        histories = (chat(20, topic)[:end] for end in range(1, 80, 6))
+        return [everything(fit(each, model=MODEL, budget=800, cache=cache)) for each in histories]
+
+    topics = ["parcel", "letter", "parcel", "bike"]
+    with ThreadPoolExecutor(4) as threads:
+        assert [*threads.map(talk, topics)] == [talk(topic, Cache(0)) for topic in topics]
+    assert 50_000 < cache.size_bytes <= 100_000
+    cache.clear()
+    assert cache.size_bytes == 0
+
+
+def test_a_pinned_message_stays_and_a_hidden_one_is_reported() -> None:
+    messages = chat(30)
+    messages[1]["pinned"], messages[-1]["hidden"] = True, True
+    window = fit(messages, model=MODEL, budget=800)
+    assert window.messages[1] == chat(1)[1]
+    assert (window.omitted[-1]["index"], window.omitted[-1]["code"]) == (120, "hidden")
+
+
+def test_a_result_that_is_too_large_is_shortened() -> None:
+    messages = chat(1)[:-1]
+    messages[-1]["content"] = "line of a log\n" * 5_000
+    window = fit(messages, model=MODEL, budget=2_000)
+    assert [(each["index"], each["code"]) for each in window.omitted] == [(3, "shortened")]
+    assert window.used_tokens <= 2_000
+
+
+def test_the_caller_hears_of_a_window_that_may_be_too_large() -> None:
+    with pytest.warns(FitWarning, match="above its budget of 50: the system messages"):
+        window = fit([{"role": "system", "content": "word " * 99}, HELLO], model=MODEL, budget=50)
+    assert window.over_budget and len(window.messages) == 2
+    with pytest.warns(FitWarning, match="known to take"):
+        fit([HELLO], model="gpt-4", budget=100_000)
+    with pytest.warns(FitWarning, match="a guess"):
+        fit([HELLO], model="qwen3:8b")
+
+
+@dataclass
+class Row:
+    role: str
+    content: str
+
+
+class Dumped:
+    """Has the method of a Pydantic model."""
+
+    def __init__(self, **members: Any) -> None:
+        self._members = members
+
+    def model_dump(self, mode: str = "python") -> Json:
+        return self._members
+
+
+def test_objects_and_whole_responses_are_messages() -> None:
+    answer = {"role": "assistant", "content": "Hi"}
+    said = {
+        "type": "message",
+        "role": "assistant",
+        "content": [{"type": "output_text", "text": "Hi"}],
+    }
+    history = [
+        Row("user", "Hello"),
+        Dumped(model=MODEL, choices=[Dumped(message=Dumped(**answer))]),
+        (HELLO, {"object": "response", "output": [Dumped(**said)]}, HELLO),
+        {"candidates": [{"content": {"role": "model", "parts": [{"text": "Hi"}]}}]},
+        HELLO,
+        {"stopReason": "end_turn", "output": {"message": {**answer, "content": [{"text": "Hi"}]}}},
+        {"role": "tool", "tool_call_id": "none", "content": "lost"},
+    ]
+    window = fit(iter(history), model=MODEL)
+    assert window.messages == [HELLO, answer] * 4
+    assert [(each["index"], each["seq"]) for each in window.omitted] == [(6, 9)]
+
+
+def test_half_a_surrogate_pair_in_a_result_ends_no_chat() -> None:
+    window = fit([{"role": "user", "content": "cut \ud83d"}], model=MODEL)
+    assert window.messages == [{"role": "user", "content": "cut \ufffd"}]
+
+
+def test_convert_writes_a_request_for_another_sdk() -> None:
+    picture = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PICTURE}"}}
+    messages = [*chat(1), {"role": "user", "content": [picture]}]
+    claude = convert(messages, format="anthropic", tools=TOOLS)
+    assert [*claude] == ["system", "messages", "tools"]
+    assert claude["messages"][1]["content"][0]["input"] == {"id": "AB012X"}
+    gemini = convert(messages, format="gemini")
+    assert [*gemini] == ["contents", "config"] and gemini["config"]["system_instruction"]
+    image = convert(messages, format="bedrock").messages[-1]["content"][0]["image"]
+    assert image["source"]["bytes"].startswith(b"\x89PNG")
+    assert [
+        each["index"] for each in convert(messages, format="openai", model="gpt-4").omitted
+    ] == [5]
+
+
+def nested(depth: int) -> Json:
+    value: Json = {}
+    for _ in range(depth):
+        value = {"a": value}
+    return value
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Hello",
+        None,
+        {"content": "Who says this?"},
+        {"role": "user", "content": 7},
+        {"role": "user", "content": object()},
+        {"role": "User!", "parts": [{"type": "text", "text": "Hi"}]},
+        {"role": "user", "content": "Hi", "pinned": "yes"},
+        {"role": "assistant", "tool_calls": "find"},
+        {"choices": []},
+        {"role": "user", "content": "Hi", "metadata": nested(100_000)},
+    ],
+    ids=lambda _: "",
+)
+def test_an_error_names_the_invalid_message(message: Any) -> None:
+    with pytest.raises(InvalidRequest, match=r"^messages\[2\]") as raised:
+        fit([HELLO, HELLO, message, HELLO], model=MODEL)
+    assert raised.value.details["field"].startswith("messages[2]")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "advice"),
+    [
+        ({"messages": HELLO}, InvalidRequest, "must be a list"),
+        ({"messages": "Hello"}, InvalidRequest, "must be a list"),
+        ({"model": "our-own"}, InvalidRequest, "give a budget"),
+        ({"budget": 0}, InvalidRequest, "budget: expected int >= 1"),
+        ({"budget": "32k"}, InvalidRequest, "budget: expected"),
+        ({"format": "claude"}, InvalidRequest, "one of openai"),
+        ({"tokenizer": "gpt2"}, InvalidRequest, "one of o200k_base"),
+        ({"trigger_ratio": 0.5, "target_ratio": 0.6}, InvalidRequest, "must be below"),
+        ({"tools": [{"name": 7}]}, InvalidRequest, r"tools\[0\]"),
+        ({"instructions": [{"type": "image"}]}, InvalidRequest, "text block"),
+        ({"instructions": "word " * 200, "budget": 100}, Unprocessable, "raise the budget"),
+        ({"policy": "newest"}, InvalidPolicy, "use one of agent"),
+        ({"policy": "summarize"}, InvalidPolicy, "only a store"),
+        ({"policy": {"strategy": "last_n", "config": {"limits": 3}}}, InvalidPolicy, "valid: "),
+        ({"policy": {"strategy": "last_n", "recall": {}}}, InvalidRequest, "policy.recall"),
+    ],
+)
+def test_an_error_says_what_to_do(arguments: Json, error: type[Exception], advice: str) -> None:
+    with pytest.raises(error, match=advice):
+        fit(**{"messages": [HELLO], "model": MODEL} | arguments)

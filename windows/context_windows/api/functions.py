@@ -1,0 +1,142 @@
+"""`fit`, `count` and `convert`."""
+
+import warnings
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from context_windows.api.cache import CACHE, Cache
+from context_windows.api.results import FittedWindow
+from context_windows.api.settings import UNLIMITED, read_settings
+from context_windows.api.windows import fitted_window
+
+
+class FitWarning(UserWarning):
+    """A window may be too large for its model: it is above its budget, or the budget is in
+    doubt."""
+
+
+def fit(
+    messages: Iterable[Any],
+    *,
+    model: str,
+    budget: int | None = None,
+    policy: str | Mapping[str, Any] = "last_n",
+    format: str = "openai",
+    instructions: Any = None,
+    tools: Any = None,
+    model_family: str | None = None,
+    tokenizer: str | None = None,
+    trigger_ratio: float | None = None,
+    target_ratio: float | None = None,
+    cache: Cache = CACHE,
+) -> FittedWindow:
+    """Choose what a model gets of a conversation, and write it as a request that the model accepts.
+
+    Pass the whole history each time. The result depends only on the arguments, and between two
+    compactions it only grows at its end, so the provider's prompt cache holds across calls and
+    processes. It is the window of a Context Store to which the messages were appended one by one.
+
+    Args:
+        messages: The history, oldest first. Each element is a dictionary, a message or a whole
+            response of OpenAI, Anthropic, Gemini, Bedrock, the AI SDK or LangChain. Formats may
+            be mixed. A dictionary with `"pinned": True` always stays. Nothing in it is changed.
+        model: The model that gets the request, by any of its names.
+        budget: The maximum size of the request in tokens, with instructions and tools. By default
+            it is the model's context size without room for an answer.
+        policy: What leaves the window: `last_n`, `agent`, `semantic` or `manual`. With options, and
+            for `skip_parts`: `{"strategy": "agent", "config": {"keep_first": 1}}`.
+        format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
+            `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`.
+        instructions: The system prompt, as a text or a list of text blocks. System messages at the
+            beginning of the history stay too.
+        tools: The definitions of the tools, in the format of any SDK.
+        model_family: The real name of the model, if `model` is an alias or a deployment.
+        tokenizer: What counts the tokens, such as `o200k_base`. By default the model decides.
+        trigger_ratio: The share of the budget above which the window is compacted; by default 1.
+        target_ratio: The share that a compaction leaves; by default 0.5. A higher one keeps more,
+            but breaks the prompt cache more often.
+        cache: Where the work of earlier calls is remembered.
+
+    Raises:
+        InvalidRequest: A message or an argument is invalid, or the model's size is unknown and no
+            budget is given. `details["field"]` names it, for example `messages[3].content`.
+        InvalidPolicy: The policy is invalid, or needs a model.
+        Unprocessable: The instructions and the tools leave no room for messages.
+
+    Warns:
+        FitWarning: For each of the window's `warnings`.
+    """
+    settings = read_settings(
+        cache,
+        model=model,
+        budget=budget,
+        policy=policy,
+        format=format,
+        instructions=instructions,
+        tools=tools,
+        model_family=model_family,
+        tokenizer=tokenizer,
+        trigger_ratio=trigger_ratio,
+        target_ratio=target_ratio,
+    )
+    window = fitted_window(messages, settings, cache)
+    for text in window.warnings:
+        warnings.warn(text, FitWarning, stacklevel=2)
+    return window
+
+
+def count(
+    messages: Iterable[Any],
+    *,
+    model: str,
+    instructions: Any = None,
+    tools: Any = None,
+    model_family: str | None = None,
+    tokenizer: str | None = None,
+    cache: Cache = CACHE,
+) -> int:
+    """The number of input tokens of a request with all these messages.
+
+    It includes tool calls, media and the markup of each message. For a model whose tokenizer is not
+    public, such as Claude, it is an estimate. The arguments and errors are those of `fit`.
+    """
+    return fit(
+        messages,
+        model=model,
+        budget=UNLIMITED,
+        format="parts",
+        instructions=instructions,
+        tools=tools,
+        model_family=model_family,
+        tokenizer=tokenizer,
+        cache=cache,
+    ).used_tokens
+
+
+def convert(
+    messages: Iterable[Any],
+    *,
+    format: str,
+    model: str = "",
+    instructions: Any = None,
+    tools: Any = None,
+    model_family: str | None = None,
+    cache: Cache = CACHE,
+) -> FittedWindow:
+    """Write all these messages as a request for another SDK, without a budget.
+
+        anthropic.messages.create(model=model, max_tokens=1024, **convert(chat, format="anthropic"))
+
+    `omitted` of the result names what the format or the `model` cannot take. The arguments and
+    errors are those of `fit`.
+    """
+    return fit(
+        messages,
+        model=model,
+        budget=UNLIMITED,
+        format=format,
+        instructions=instructions,
+        tools=tools,
+        model_family=model_family,
+        cache=cache,
+    )

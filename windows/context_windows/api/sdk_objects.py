@@ -1,0 +1,133 @@
+"""Turns the objects of an SDK into JSON and back, without importing any SDK."""
+
+import json
+from base64 import b64decode
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_windows.errors import InvalidRequest
+from context_windows.messages.shapes import object_or_empty
+
+
+class GivenMessage(NamedTuple):
+    """One message of a call."""
+
+    json: bytes
+    position: int
+    """Of the element of the caller's list that has it. A response may have several messages."""
+
+
+def given_messages(messages: Iterable[Any]) -> list[GivenMessage]:
+    """The messages in a caller's list. Its elements are dictionaries, messages and whole responses
+    of any SDK, or lists of them. Raises `InvalidRequest`."""
+    is_single = isinstance(messages, str | bytes | Mapping) or hasattr(messages, "model_dump")
+    if is_single or not isinstance(messages, Iterable):
+        raise InvalidRequest(
+            f"messages must be a list, not {type(messages).__name__}; for example"
+            ' [{"role": "user", "content": "Hello"}].',
+            field="messages",
+        )
+    return [
+        GivenMessage(to_json(message, field), position)
+        for position, element in enumerate(messages)
+        for field in [f"messages[{position}]"]
+        for message in _messages_in(element, field)
+    ]
+
+
+def to_json(value: Any, field: str) -> bytes:
+    """The JSON of a value with the objects of an SDK anywhere in it. Half of a surrogate pair,
+    where a tool has cut its output, becomes U+FFFD. Raises `InvalidRequest` for this `field`."""
+    try:
+        try:
+            return _encode(value)
+        except UnicodeEncodeError:
+            text = json.dumps(msgspec.to_builtins(value, enc_hook=_opened), ensure_ascii=False)
+            return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise InvalidRequest(f"{field} cannot be written as JSON: {error}.", field=field) from None
+
+
+def with_bytes(value: Any, name: str = "") -> Any:
+    """A part of a request for Bedrock as boto3 takes it: with bytes where JSON has base64."""
+    if name in ("input", "json", "metadata"):  # These are the application's own.
+        return value
+    if isinstance(value, dict):
+        return {member: with_bytes(each, member) for member, each in value.items()}
+    if isinstance(value, list):
+        return [with_bytes(each) for each in value]
+    if name in ("bytes", "redactedContent") and isinstance(value, str):
+        with suppress(ValueError):
+            return b64decode(value + "==", b"-_")
+    return value
+
+
+def _messages_in(element: Any, field: str) -> Iterator[Any]:
+    if isinstance(element, list | tuple):
+        for each in element:
+            yield from _messages_in(each, field)
+        return
+    try:
+        value = element if isinstance(element, dict) else _opened(element)
+    except TypeError:
+        value = None
+    if not isinstance(value, dict):
+        raise InvalidRequest(
+            f"{field} is of type {type(element).__name__}, which is no message; give a message of"
+            ' an SDK, or a dictionary such as {"role": "user", "content": "Hello"}.',
+            field=field,
+        )
+    if "role" in value:
+        yield value
+    elif "choices" in value:  # OpenAI Chat Completions
+        # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
+        message = {**_first(value, "choices", "message", field), "role": "assistant"}
+        yield _with_model(message, value.get("model"))
+    elif "candidates" in value:  # Gemini, whose answer without a word has no parts
+        message = _first(value, "candidates", "content", field)
+        message = {**message, "parts": message.get("parts") or [{"text": ""}]}
+        yield _with_model(message, value.get("model_version") or value.get("modelVersion"))
+    elif "stopReason" in value:  # Bedrock
+        message = object_or_empty(object_or_empty(value.get("output")).get("message"))
+        yield {**message, "content": message.get("content") or [{"text": ""}]}
+    elif value.get("object") == "response":  # OpenAI Responses
+        yield from _messages_in(value.get("output"), field)
+    else:
+        yield value
+
+
+def _first(response: dict[str, Any], options: str, member: str, field: str) -> dict[str, Any]:
+    """The message of a response's first choice."""
+    match msgspec.json.decode(to_json(response[options], field)):
+        case [dict(chosen), *_] if isinstance(message := chosen.get(member), dict):
+            return message
+    raise InvalidRequest(f"{field} has no message in {options}[0].{member}.", field=field)
+
+
+def _with_model(message: dict[str, Any], model: Any) -> dict[str, Any]:
+    """The message with the model that wrote it: signatures are valid only for that one."""
+    if not isinstance(model, str):
+        return message
+    return {**message, "metadata": {"model": model, **object_or_empty(message.get("metadata"))}}
+
+
+def _opened(value: Any) -> Any:
+    """An object as a value that msgspec can encode. Raises `TypeError`."""
+    if callable(dump := getattr(value, "model_dump", None)):
+        if hasattr(value, "response_metadata"):
+            return {"type": value.type, "data": dump()}  # as LangChain's `message_to_dict`
+        return dump(mode="json")
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, str):  # A subclass, such as LangChain's `text`.
+        return str.__str__(value)
+    for name in ("to_dict", "dict", "as_dict"):
+        if callable(dump := getattr(value, name, None)):
+            return dump()
+    return msgspec.to_builtins(value)
+
+
+_encode = msgspec.json.Encoder(enc_hook=_opened).encode

@@ -1,0 +1,196 @@
+"""Checks the arguments of a call, and works out what its model and its budget mean."""
+
+from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from typing import Annotated, Any, NamedTuple, TypeVar
+
+import msgspec
+
+from context_windows import tokens
+from context_windows.api.cache import Cache
+from context_windows.api.sdk_objects import to_json
+from context_windows.compaction.compactors import COMPACTORS
+from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy, resolve_ratios
+from context_windows.compaction.strategies import parse_strategy
+from context_windows.errors import InvalidPolicy, InvalidRequest
+from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.messages.shapes import FormatError
+from context_windows.models.catalog import model_named
+from context_windows.preparation.costs import NO_COSTS, deferred_costs, defers, preamble_sizes
+from context_windows.preparation.invalid_values import invalid_value
+from context_windows.preparation.new_messages import check_format
+from context_windows.window.items import FILE_WEIGHT_DIVISOR
+from context_windows.window.preambles import Preamble, check_room
+
+T = TypeVar("T")
+
+ITEMS_MAX = 10_000
+"""Maximum number of messages in a window, as in a store."""
+
+BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
+"""Maximum size of a window. A store allows as much for the files, which are inline here."""
+
+UNLIMITED = 1 << 50
+"""A limit that no history reaches."""
+
+_Ratio = Annotated[float, msgspec.Meta(gt=0, le=1)]
+
+
+class _Policy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    strategy: str
+    config: dict[str, Any] = {}
+
+
+class Arguments(msgspec.Struct, frozen=True):
+    """The arguments of `fit` besides the messages, which that function explains."""
+
+    model: str = ""
+    model_family: str | None = None
+    budget: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    policy: str | _Policy = "last_n"
+    format: str = "openai"
+    instructions: str | list[dict[str, Any]] | None = None
+    tools: list[dict[str, Any]] | dict[str, Any] | None = None
+    tokenizer: str | None = None
+    trigger_ratio: _Ratio | None = None
+    target_ratio: _Ratio | None = None
+
+
+class Settings(NamedTuple):
+    """All that decides the request for a history."""
+
+    model: str
+    """The real name; empty for none."""
+    alias: str
+    """The name that the application calls it by."""
+    format: str
+    tokenizer: str
+    budget: int
+    """For the whole request, in tokens."""
+    plan: Plan
+    """Its budget is what the `preamble` and the model's chat template leave."""
+    preamble: Preamble
+    deferred: Mapping[str, int]
+    """See `deferred_costs`."""
+    warnings: tuple[str, ...]
+
+    def counting_key(self) -> bytes:
+        """A hash of what decides the costs of a message."""
+        strategy = self.plan.strategy
+        asked = strategy.compress, strategy.identifiers, strategy.notes
+        return key_of("counting", self.tokenizer, self.model, asked, dict(self.deferred))
+
+    def window_key(self) -> bytes:
+        """A hash of what decides which messages a window has."""
+        plan = self.plan
+        ratios = plan.trigger_ratio, plan.target_ratio
+        return key_of(self.counting_key(), plan.budget, ratios, plan.strategy.checksum)
+
+    def request_key(self) -> bytes:
+        """A hash of what decides how a window is written."""
+        return key_of(self.format, self.model, self.alias, self.preamble.digest())
+
+
+def key_of(*values: object) -> bytes:
+    """A key of the cache."""
+    return blake2b(msgspec.msgpack.encode(values), digest_size=16).digest()
+
+
+def read_settings(cache: Cache, **given: Any) -> Settings:
+    """The settings for these `Arguments`. Raises `InvalidRequest`, `InvalidPolicy`, and
+    `Unprocessable` if the instructions and the tools leave no room for messages."""
+    plain = {name: msgspec.json.decode(to_json(value, name)) for name, value in given.items()}
+    try:
+        arguments = msgspec.convert(plain, Arguments)
+    except msgspec.ValidationError as error:
+        raise invalid_value(str(error)) from None
+    check_format(arguments.format)
+    name = arguments.model_family or arguments.model
+    model = model_named(name)
+    tokenizer = arguments.tokenizer or (model.tokenizer if name else tokens.DEFAULT_TOKENIZER)
+    if tokenizer not in tokens.TOKENIZERS:
+        raise InvalidRequest(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
+    budget, warnings = _budget(name, arguments.budget)
+    preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
+    sizes = preamble.sizes.sent_in(arguments.format)
+    check_room(sizes, budget)
+    opening = min(tokens.find_rates(model.tokenizer, name).template.opening, budget // 2)
+    strategy = _strategy(arguments.policy)
+    trigger, target = resolve_ratios(arguments.trigger_ratio, arguments.target_ratio, strategy)
+    if arguments.target_ratio not in (None, target):
+        raise InvalidRequest(
+            f"target_ratio ({arguments.target_ratio}) must be below trigger_ratio ({trigger}).",
+            field="target_ratio",
+        )
+    limits = (UNLIMITED, UNLIMITED) if budget == UNLIMITED else (ITEMS_MAX, BYTES_MAX)
+    plan = Plan(budget - sizes.tokens - opening, trigger, target, strategy, *limits)
+    return Settings(
+        name,
+        arguments.model,
+        arguments.format,
+        tokenizer,
+        budget,
+        plan,
+        preamble,
+        deferred,
+        warnings,
+    )
+
+
+def _budget(name: str, given: int | None) -> tuple[int, tuple[str, ...]]:
+    """The budget for a model, and the reasons to doubt it."""
+    model = model_named(name)
+    if given is not None:
+        if model.is_known and model.context_tokens < given < UNLIMITED:
+            return given, (
+                f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
+                " take; lower it unless your model takes more.",
+            )
+        return given, ()
+    if not model.budget_tokens:
+        raise InvalidRequest(
+            f"The context size of the model {name!r} is not known; give a budget in tokens. If the"
+            " name is an alias, give the real one as model_family.",
+            field="budget",
+        )
+    if model.is_open or not model.is_known:
+        return model.budget_tokens, (
+            f"The budget of {model.budget_tokens:,} tokens for {name!r} is a guess from its name."
+            " Give a budget that is below the context length of your server.",
+        )
+    return model.budget_tokens, ()
+
+
+def _strategy(policy: str | _Policy) -> Strategy:
+    name, config = (policy, {}) if isinstance(policy, str) else (policy.strategy, policy.config)
+    if name in COMPACTORS:
+        raise InvalidPolicy(
+            f"The strategy {name!r} has summaries written in the background, which only a store"
+            " can do. Use 'agent' or 'semantic', which keep values or notes of what leaves.",
+            field="policy",
+        )
+    return parse_strategy(name, config, "policy.config")
+
+
+def _counted_preamble(
+    arguments: Arguments, tokenizer: str, cache: Cache
+) -> tuple[Preamble, Mapping[str, int]]:
+    """The instructions and the tools with their sizes, and the costs of the deferred tools."""
+    instructions, tools = arguments.instructions, unwrapped(arguments.tools)
+    texts = [b"" if each is None else msgspec.json.encode(each) for each in (instructions, tools)]
+    preamble = Preamble(texts[0], texts[1])
+    key = key_of("preamble", tokenizer, preamble.digest())
+    if (counted := cache.get(key)) is None:
+        _check("instructions", check_instructions, instructions or "")
+        _check("tools", check_tools, tools or [])
+        deferred = deferred_costs(preamble.tools, tokenizer) if defers(preamble.tools) else NO_COSTS
+        counted = preamble_sizes(preamble, tokenizer), deferred
+        cache.put(key, counted, 150 * (1 + len(deferred)))
+    return msgspec.structs.replace(preamble, sizes=counted[0]), counted[1]
+
+
+def _check(field: str, check: Callable[[T], None], value: T) -> None:
+    try:
+        check(value)
+    except FormatError as error:
+        raise InvalidRequest(str(error), field=field) from None

@@ -1,0 +1,147 @@
+"""Makes the window of a caller's history, from the longest beginning that the cache knows.
+
+The cache has two kinds of entries. A prepared message is found by its content, wherever it stands.
+A window is found by a hash over all messages so far, so an edit of an earlier message only hides
+the windows behind it. These are then replayed without counting anything again.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import accumulate
+from typing import Any
+
+from context_windows import formats
+from context_windows.api.cache import Cache
+from context_windows.api.requests import preamble_members, write_request
+from context_windows.api.results import FittedWindow, Omission
+from context_windows.api.sdk_objects import GivenMessage, given_messages
+from context_windows.api.settings import Settings
+from context_windows.compaction.explanations import Explanation
+from context_windows.compaction.plan import needs_compaction, over_budget_reason
+from context_windows.compaction.replay import Checkpoint, Replay
+from context_windows.errors import InvalidRequest
+from context_windows.preparation.costs import prepare_all
+from context_windows.preparation.histories import NO_TIME, History
+from context_windows.preparation.new_messages import read_message
+from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.window import text_bytes
+
+MESSAGE_BYTES, PART_BYTES = 300, 300
+"""The memory of a prepared message or an item besides its JSON, and that of each of its parts."""
+
+REASONS = {
+    "evicted": "it left the window to make room",
+    "skipped": "the policy leaves out all its parts",
+    "replaced": "a newer result of the same call took its place",
+    "shortened": "the middle of a long part is left out",
+    "cleared": "a tool's result, long arguments or media are replaced by a note",
+    "partial": "some of its parts are left out",
+    "blank": "a blank message, or a result without its call",
+    "hidden": "it is hidden from the model",
+}
+"""What a compaction may do to a message, by the `State` that it then has."""
+
+OVER_BUDGET = {
+    "pinned_prefix": "the system messages and the pinned ones are",
+    "waiting_calls": "the tool calls that wait for their results are",
+    "newest_unit": "the newest message is",
+    "question": "the last question is",
+}
+"""What is too large, by `over_budget_reason`."""
+
+
+def fitted_window(messages: Iterable[Any], settings: Settings, cache: Cache) -> FittedWindow:
+    """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
+    given = _Messages(given_messages(messages), settings, cache)
+    keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))
+    start, known = cache.supersede(reversed(keys)) or (None, None)
+    history = History(given.prepared, range(1, len(keys)))
+    replay = Replay(settings.plan, start)
+    while replay.count < len(history):
+        replay.append_next(history)
+    end, window, plan = replay.checkpoint(), replay.window, settings.plan
+    request, settled = write_request(end, settings, known)
+    size_bytes = text_bytes(end.items) + sum([_objects_bytes(item.parts) for item in end.items])
+    cache.put(keys[-1], (end, settled), size_bytes + settled.size_bytes)
+
+    body, warnings = request.body, list(settings.warnings)
+    if settings.format == formats.PARTS:
+        body |= preamble_members(settings)
+        for message in body["messages"]:
+            if message.get("inserted_at") == NO_TIME:
+                del message["inserted_at"]
+    used_tokens = window.tokens + settings.budget - plan.budget
+    if reason := over_budget_reason(window, plan):
+        warnings.append(
+            f"The window has {used_tokens:,} tokens, which is above its budget of"
+            f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
+        )
+    changes = [*given.removed(end), *map(given.with_index, request.omitted)]
+    return FittedWindow(
+        request._replace(body=body),
+        format=settings.format,
+        last_seq=len(history),
+        used_tokens=used_tokens,
+        token_budget=settings.budget,
+        needs_compaction=needs_compaction(window, plan),
+        omitted=sorted(changes, key=lambda each: each["seq"] or 0),
+        warnings=warnings,
+    )
+
+
+class _Messages:
+    """The messages of one call. Each is read and counted when it is first needed."""
+
+    def __init__(self, given: Sequence[GivenMessage], settings: Settings, cache: Cache) -> None:
+        self._given, self._settings, self._cache = given, settings, cache
+        counting = settings.counting_key()
+        self.keys = [_chained(counting, message.json) for message in given]
+        """Of their entries in the cache."""
+
+    def prepared(self, position: int) -> PreparedMessage:
+        """The message at a position, with its costs. Raises `InvalidRequest`."""
+        prepared: PreparedMessage | None = self._cache.get(self.keys[position])
+        if prepared is None:
+            prepared = self._prepare(self._given[position])
+            size_bytes = len(prepared.fields) + _objects_bytes(prepared.parts)
+            self._cache.put(self.keys[position], prepared, size_bytes)
+        return prepared
+
+    def removed(self, window: Checkpoint) -> Iterator[Omission]:
+        """An entry for each message that a window does not have as it was given."""
+        explanation = Explanation(window.items, window.appended)
+        explanation.read(0, window.removed)
+        for first, last, (state, *_) in explanation.end():
+            for seq in range(first, last + 1) if state in REASONS else ():
+                code = "hidden" if state == "blank" and self.prepared(seq - 1).hidden else state
+                index = self._given[seq - 1].position
+                yield Omission(index=index, seq=seq, part=None, code=code, why=REASONS[code])
+
+    def with_index(self, entry: Any) -> Omission:
+        """An entry of a writer's `omitted`, with the position of its message."""
+        index = self._given[entry["seq"] - 1].position if entry["seq"] else None
+        omission: Omission = {"index": index} | entry
+        return omission
+
+    def _prepare(self, given: GivenMessage) -> PreparedMessage:
+        field, settings = f"messages[{given.position}]", self._settings
+        try:
+            message = read_message(given.json, field)
+            asked = settings.model, settings.plan.strategy, settings.deferred
+            return prepare_all([message], settings.tokenizer, False, *asked)[0]
+        except RecursionError:
+            raise InvalidRequest(
+                f"{field} is nested too deeply; flatten it.", field=field
+            ) from None
+        except InvalidRequest as error:
+            if error.message.startswith(field):
+                raise
+            raise InvalidRequest(f"{field}: {error.message}", **error.details) from None
+
+
+def _chained(key: bytes, data: bytes) -> bytes:
+    return blake2b(key + data, digest_size=16).digest()
+
+
+def _objects_bytes(parts: Sequence[object]) -> int:
+    return MESSAGE_BYTES + PART_BYTES * len(parts)
