@@ -5,7 +5,11 @@ import re
 from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.protocol.items import content_text
 from context_gateway.protocol.requests import Request
+from context_windows import FittedWindow
 from contextstore import Window
+
+AnyWindow = Window | FittedWindow
+"""From the store, or from the library."""
 
 KEPT_SHARE_MIN = 0.9
 """The store trims white space, but a cut takes more than this leaves."""
@@ -14,7 +18,7 @@ _LOST_FILE = re.compile(r"^the model takes|cannot (load|hold)|the file is (no|em
 """Among the reasons in a window's `omitted`."""
 
 
-def check_window(request: Request, window: Window, limit: int | None) -> None:
+def check_window(request: Request, window: AnyWindow, limit: int | None) -> None:
     """Raises `ApiError` unless the model gets the last item, and can do what the request asks."""
     last: Json = request.items[-1] if request.items else {}
     if window.waits_for:
@@ -30,8 +34,9 @@ def check_window(request: Request, window: Window, limit: int | None) -> None:
         raise Overflow("Shorten the instructions, the tools or the last message.", limit)
     if last.get("role") != "user":
         return
+    last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
     for each in window.omitted:
-        is_own = each["seq"] == window.body["head_seq"] and each["part"] is not None
+        is_own = each["seq"] == last_seq and each["part"] is not None
         if is_own and _LOST_FILE.search(each["why"]):
             raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")
     given, sent = (content_text(each["content"] or "") for each in (last, window.messages[-1]))

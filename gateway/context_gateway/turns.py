@@ -16,9 +16,9 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place, find_place, previous_not_found, writable_chain
-from context_gateway.chains.previews import MODELS_MAX, preview_window, takes_tools
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import check_window
+from context_gateway.chains.unstored import unstored_window
+from context_gateway.checks import AnyWindow, check_window
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.chunks import Chunk
 from context_gateway.protocol.errors import Json, Overflow, not_found
@@ -28,7 +28,9 @@ from context_gateway.protocol.outputs import INCOMPLETE, Output
 from context_gateway.protocol.requests import Request
 from context_gateway.settings import Settings
 from context_gateway.upstream import Upstream
-from contextstore import ContextStoreError, Deleted, NotFound, Window
+from context_windows import FittedWindow
+from context_windows.formats.acceptance import find_rules
+from contextstore import ContextStoreError, Deleted, NotFound
 
 ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
 """The room for an answer without `max_output_tokens`. With it, the room is at most half."""
@@ -37,7 +39,8 @@ BUDGET_MAX = 10_000_000
 RETRY_SHARE, BLIND_RETRY_SHARE = 0.95, 0.6
 """After a refusal the window shrinks to this share of what fits; to the second share of itself if
 the server has not said what fits."""
-EXCESS_MAX = 2.0
+EXCESS_MAX, MODELS_MAX = 2.0, 100
+"""The largest of `Tenant.excesses`, and their maximum number."""
 UNANSWERED_RETENTION = "1d"
 """For a new chain until its first response, in case this gateway dies."""
 PURGE_TIMEOUT_S = 5.0
@@ -68,7 +71,7 @@ class Turn:
     async def count_tokens(self) -> int:
         """The size of the window that the model would get."""
         await self._learn_model()
-        return (await self._preview(await find_place(self._tenant, self._request))).used_tokens
+        return (await self._unstored(await find_place(self._tenant, self._request))).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """The events of the response, as many at once as there are."""
@@ -78,7 +81,7 @@ class Turn:
         try:
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
-                window = self._stored[1].window if self._stored else await self._preview(place)
+                window = self._stored[1].window if self._stored else await self._unstored(place)
                 self._metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
                 group = Group(chain_id, place.digest, random_text())
@@ -103,7 +106,7 @@ class Turn:
     async def _learn_model(self) -> None:
         await self._learn_limit()
         model, tools = self._settings.model_family or self._request.model, self._request.tools
-        if tools and await takes_tools(self._tenant, model):
+        if tools and find_rules("openai", model).tools:  # Otherwise they need no room.
             self._tools = [tool.definition for tool in tools.values()]
 
     async def _learn_limit(self) -> None:
@@ -151,18 +154,16 @@ class Turn:
             raise Overflow('This chat has outgrown it before. Use truncation "auto".', self._limit)
         return is_new
 
-    async def _preview(self, place: Place, budget: int | None = None) -> Window:
-        settings = self._window_settings() | self._settings.policy_member()
-        if "budget" in settings:
-            settings["token_budget"] = settings.pop("budget")
-        if self._limit and self._request.truncation == "auto":
+    async def _unstored(self, place: Place, budget: int | None = None) -> FittedWindow:
+        settings, may_drop = self._window_settings(), self._request.truncation == "auto"
+        if self._limit and may_drop:
             excess = self._tenant.excesses.get(self._request.model, 1.0)
-            settings["token_budget"] = int(settings["token_budget"] / excess)
-        settings |= {"token_budget": budget} if budget else {}
-        may_drop = self._request.truncation == "auto"
-        return await preview_window(self._tenant, place, settings, may_drop=may_drop)
+            settings["budget"] = int(settings["budget"] / excess)
+        settings |= {"budget": budget} if budget else {}
+        policy = self._settings.policy
+        return await unstored_window(self._tenant, place, settings, policy, may_drop=may_drop)
 
-    async def _answer(self, place: Place, window: Window) -> AsyncGenerator[list[Chunk], None]:
+    async def _answer(self, place: Place, window: AnyWindow) -> AsyncGenerator[list[Chunk], None]:
         """After a refusal for its size, the window is fitted and the model is asked once more."""
         for is_last in (self._request.truncation == "disabled", True):
             async with aclosing(self._upstream.complete(self._model_request(window))) as answer:
@@ -181,7 +182,7 @@ class Turn:
                     yield chunks
                 return
 
-    def _model_request(self, window: Window) -> Json:
+    def _model_request(self, window: AnyWindow) -> Json:
         check_window(self._request, window, self._limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
@@ -198,7 +199,7 @@ class Turn:
     def _too_large(self) -> Overflow:
         return Overflow("Shorten the instructions, the tools or the last message.", self._limit)
 
-    async def _refitted(self, place: Place, refused: Window, overflow: Overflow) -> Window:
+    async def _refitted(self, place: Place, refused: AnyWindow, overflow: Overflow) -> AnyWindow:
         was_known = self._limit is not None
         await self._learn_limit()
         budget = int(refused.used_tokens * BLIND_RETRY_SHARE)
@@ -211,7 +212,7 @@ class Turn:
             if overflow.prompt_tokens and len(self._tenant.excesses) < MODELS_MAX:
                 excess = overflow.prompt_tokens / max(1, refused.used_tokens)
                 self._tenant.excesses[self._request.model] = min(max(1.0, excess), EXCESS_MAX)
-            return await self._preview(place, max(1, budget))
+            return await self._unstored(place, max(1, budget))
         (chain, opened), settings = self._stored, self._window_settings()
         if not was_known:  # The next request may reach a gateway that has not learned it.
             await writes.change(chain, {"token_budget": settings.get("budget", max(1, budget))})

@@ -43,8 +43,6 @@ class Tenant:
     requests: int = 0
     """Those in progress."""
     known: dict[str, Known] = field(default_factory=dict)
-    tool_models: dict[str, bool] = field(default_factory=dict)
-    """The results of `takes_tools`."""
     excesses: dict[str, float] = field(default_factory=dict)
     """By model, its count of a refused window for each token of the store's. It is for windows that
     are not stored, which have no context to remember it."""
