@@ -17,6 +17,9 @@ bench-versions: setup ## Compare the speed of this checkout with another commit 
 bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under equal CPU quotas, and plot it (needs root; DATA=FILE for your conversations; 7 min, 2 min with ARGS=--quick)
 	$(BIN)/python bench/cluster/scaling.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
+bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (1 min), or its windows with a node's (ARGS=equality); DATA=FILE for your conversations
+	PYTHONPATH=tests:bench/peers $(BIN)/python bench/windows/$(call part,library,equality)
+
 bench-tokens: setup ## Compare token counts with the original tokenizers (1 min), or with Claude's bills (ARGS=sessions)
 	$(BIN)/python bench/tokens/$(call part,comparison,sessions)
 
