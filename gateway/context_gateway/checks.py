@@ -1,11 +1,10 @@
 """Refuses a window for which the model's answer would look right, but be wrong."""
 
-import re
-
 from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.protocol.items import content_text
 from context_gateway.protocol.requests import Request
 from context_windows import FittedWindow
+from context_windows.formats.omissions import OmissionCode
 from contextstore import Window
 
 AnyWindow = Window | FittedWindow
@@ -14,8 +13,12 @@ AnyWindow = Window | FittedWindow
 KEPT_SHARE_MIN = 0.9
 """The store trims white space, but a cut takes more than this leaves."""
 
-_LOST_FILE = re.compile(r"^the model takes|cannot (load|hold)|the file is (no|empty)")
-"""Among the reasons in a window's `omitted`."""
+_LOST_FILE: set[OmissionCode] = {
+    "media_unsupported",
+    "media_over_limit",
+    "media_unreadable",
+    "part_dropped",
+}
 
 
 def check_window(request: Request, window: AnyWindow, limit: int | None) -> None:
@@ -37,7 +40,7 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
     for each in window.omitted:
         is_own = each["seq"] == last_seq and each["part"] is not None
-        if is_own and _LOST_FILE.search(each["why"]):
+        if is_own and each["code"] in _LOST_FILE:
             raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")
     given, sent = (content_text(each["content"] or "") for each in (last, window.messages[-1]))
     if len(sent) < KEPT_SHARE_MIN * len("".join(given.split())):

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.preamble import write_tools
-from context_windows.formats.turns import Omissions
 from contextstore import Context, Note, Policy, Store, history_tools
 from support.clients.history_calls import LOG, MISTAKES, fill
 from support.nodes.processes import RunningNode

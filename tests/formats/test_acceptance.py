@@ -99,9 +99,8 @@ def test_a_result_without_its_call_is_left_out_and_named(format: str) -> None:
     made = write_window(window(text("user", "a"), result("c", "gone")), format)
 
     assert "gone" not in json.dumps(made.body)
-    assert made.omitted == [
-        {"seq": 2, "part": 0, "why": "a result whose call is not in the window"}
-    ]
+    why = "a result whose call is not in the window"
+    assert made.omitted == [{"seq": 2, "part": 0, "code": "call_missing", "why": why}]
 
 
 @pytest.mark.parametrize("format", ("openai-responses", "anthropic", "ai-sdk-model", "langchain"))

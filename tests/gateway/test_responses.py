@@ -23,6 +23,7 @@ PDF = {
     "filename": "a.pdf",
     "file_data": "data:application/pdf;base64,JVBERi0xLjQK",
 }
+EXPIRED = {"type": "input_image", "image_url": "https://a.test/a.png?Expires=1&Signature=s"}
 STRAY = {"type": "function_call_output", "call_id": "unknown", "output": "rain"}
 
 
@@ -291,4 +292,10 @@ def test_custom_and_namespaced_tools_are_functions_for_the_model(gateway: Gatewa
 def test_an_invalid_request_names_its_field(gateway: Gateway, model: Model, body: Json, param: str):
     response = gateway.post(**{"input": "Hi", **body})
     assert (response.status_code, response.json()["error"]["param"]) == (400, param)
+    assert not model.requests
+
+
+def test_a_question_whose_picture_has_expired_is_refused(gateway: Gateway, model: Model):
+    response = gateway.post([{"role": "user", "content": [EXPIRED]}])
+    assert response.status_code == 400 and "has expired" in response.json()["error"]["message"]
     assert not model.requests

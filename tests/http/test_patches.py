@@ -50,6 +50,7 @@ async def test_without_segments_a_patch_does_not_grow_with_the_gaps(tmp_path: Pa
 
         whole = (await api.get(WINDOW)).json
         assert len(whole["segments"]) > 200 and len(whole["omitted"]) > 100
+        assert "blank" in {each["code"] for each in whole["omitted"]}
         assert patched(first, step.json["window"]) == whole | {"segments": [], "omitted": []}
         assert len(step.body) < 1_500
 

@@ -58,7 +58,7 @@ async def test_what_stands_before_the_block_is_not_counted_and_the_block_stays(
             await append(api, {"role": "assistant", "content": "new " * 300}, QUESTION)
     async with node_api(tmp_path) as api:
         window = await read(api, f"format={format}")
-        assert SUMMARY in json.dumps(window) and "older" not in json.dumps(window)
+        assert SUMMARY in json.dumps(window) and "older older" not in json.dumps(window)
         assert window["used_tokens"] <= 2_000
 
 
@@ -88,7 +88,7 @@ async def test_an_open_model_reads_no_block_even_in_its_format(tmp_path: Path) -
         await api.call("PUT", PATH, {})
         await append(api, *OLD, CLAUDE, QUESTION)
         sent = json.dumps((await read(api, "format=anthropic&model=qwen3:8b"))["messages"])
-        assert SUMMARY in sent and "older" not in sent and '"compaction"' not in sent
+        assert SUMMARY in sent and "older older" not in sent and '"compaction"' not in sent
 
 
 async def test_a_new_model_that_cannot_read_openais_item_gets_the_earlier_messages_again(

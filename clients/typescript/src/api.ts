@@ -281,6 +281,12 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number | null;
             part: number | null;
+            /**
+             * @description The kind of change, for programs.
+             * @enum {string}
+             */
+            code: "blank" | "cache_mark_changed" | "call_missing" | "citation_changed" | "converted" | "field_dropped" | "joined" | "media_over_limit" | "media_unreadable" | "media_unsupported" | "moved" | "part_dropped" | "placeholder_added" | "reasoning_dropped" | "renamed" | "result_missing" | "role_changed" | "superseded" | "tool_dropped" | "truncated";
+            /** @description The reason, for people. Its wording may change. */
             why: string;
             /** @enum {string} */
             setting?: "instructions" | "tools";

@@ -133,7 +133,5 @@ export async function inspect(id: string) {
 /** Why the model gets nothing of a file of this message, if that is so. */
 export async function whyUnseen(id: string, seq: number) {
   const { omitted } = await (await openChat(id)).window("ai-sdk");
-  const isLost = /^the model takes|cannot (load|hold)|the file is (no|empty)/;
-  return omitted.find((each) => each.seq === seq && each.part !== null && isLost.test(each.why))
-    ?.why;
+  return omitted.find((each) => each.seq === seq && each.code.startsWith("media_"))?.why;
 }

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 from context_windows.formats import acceptance
 from context_windows.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
+from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.registry import sent_original
 from context_windows.formats.templates import for_template
 from context_windows.formats.turns import (
-    AS_USER,
     ASSISTANT,
     OPENING_TEXT,
     SYSTEM,
@@ -23,7 +23,6 @@ from context_windows.formats.turns import (
     Arrangement,
     CrossesSeam,
     LastTurn,
-    Omissions,
     Seam,
     Turn,
 )
@@ -164,7 +163,9 @@ def arrange(
         if arrivals.pending:
             arrivals.announce(turns, message, speaker)
         if "shortened" in message:
-            omitted.add_message(message, "shortened to fit the budget; the history has all of it")
+            omitted.add_message(
+                message, "truncated", "shortened to fit the budget; the history has all of it"
+            )
         turn: Turn | None = None
         for piece in _read(message, target, omitted):
             kind = piece.kind
@@ -172,7 +173,7 @@ def arrange(
                 piece.signature, piece.is_refused = None, True
                 why = "a signature that the model would refuse"
                 if kind != REASONING:  # The dialects report reasoning.
-                    omitted.add_message(message, why, piece.position)
+                    omitted.add_message(message, "field_dropped", why, piece.position)
             if kind == RESULT:
                 if calls.add_result(piece):
                     if turns and not omitted.has(piece) and piece.value != MARKER_TEXT:
@@ -185,11 +186,13 @@ def arrange(
                 calls.approve(piece)
                 continue
             if kind == OTHER and _is_tool_change(piece) and not target.takes_tool_changes:
-                omitted.add(piece, "a change of tools that the model cannot read")
+                omitted.add(piece, "tool_dropped", "a change of tools that the model cannot read")
                 continue
             if kind == CALL and is_hosted(piece) and not target.shares_tools_with(message):
                 piece.is_refused = True
-                omitted.add(piece, "a call that another provider ran, sent as the app's")
+                omitted.add(
+                    piece, "converted", "a call that another provider ran, sent as the app's"
+                )
             if kind == OTHER and not target.takes(piece.part):
                 piece.is_refused = True
             by = ASSISTANT if kind == CALL or _is_program_item(piece) else speaker
@@ -234,7 +237,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
         is_taken = target.format in _WITH_BLANKS and target.rules.is_openai
         if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
             return True
-        omitted.add(piece, "blank text")
+        omitted.add(piece, "blank", "blank text")
         return False
 
     pieces = to_pieces(message, keeps_blank)
@@ -249,7 +252,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     ):
         omitted.add_lost_members(message, pieces, target.format)
     if role not in _ROLES:
-        omitted.add_message(message, "sent as a user's message")
+        omitted.add_message(message, "role_changed", "sent as a user's message")
     return pieces
 
 
@@ -278,11 +281,11 @@ _STAND_IN = f"an empty result sent as {NO_OUTPUT}"
 def _report_stand_in(result: Piece, omitted: Omissions) -> None:
     value, why = result.value, _STAND_IN
     if value == NO_OUTPUT:  # The window has it so already.
-        omitted.add_message(result.message, why, result.position)
+        omitted.add_message(result.message, "placeholder_added", why, result.position)
     elif "state" not in result.part and (
         value is None or (isinstance(value, str) and (not value or value.isspace()))
     ):
-        omitted.add(result, why)
+        omitted.add(result, "placeholder_added", why)
 
 
 def _late(result: Piece, target: Target, omitted: Omissions) -> Turn:
@@ -295,7 +298,7 @@ def _late(result: Piece, target: Target, omitted: Omissions) -> Turn:
         return Turn(ASSISTANT, message, [], [call], [result])
     if target.rules.late_results:
         return Turn(USER, message, [result])
-    omitted.add(result, "a later result sent as a user's text")
+    omitted.add(result, "role_changed", "a later result sent as a user's text")
     return Turn(USER, message, _late_text(result))
 
 
@@ -341,7 +344,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
         for piece in turn.pieces:
             if piece.kind == REASONING:
                 for loose in reversed(_loose_reasoning(turn)):  # The answer was cut off there.
-                    omitted.add(loose, "reasoning that led to nothing")
+                    omitted.add(loose, "reasoning_dropped", "reasoning that led to nothing")
                 _drop_reasoning_of_cuts(turn, omitted)
                 break
     turns = [turn for turn in turns if turn.pieces]
@@ -350,10 +353,10 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
         last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
         if rules.bound_thinking and any(piece.signature for piece in turns[last].pieces):
             for piece in (piece for turn in turns[last + 1 :] for piece in turn.pieces):
-                omitted.add(piece, "system text behind a call that waits for its result")
+                omitted.add_dropped(piece, "system text behind a call that waits for its result")
             del turns[last + 1 :]
         for turn in turns[last + 1 :]:
-            omitted.add_message(turn.message, "moved before the calls that wait")
+            omitted.add_message(turn.message, "moved", "moved before the calls that wait")
         turns.append(turns.pop(last))
         seam.is_firm = False
     others = [turn for turn in turns if not _changes_tools(turn)]
@@ -368,7 +371,9 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
         seam.has_begun, first = True, turns[systems]
         if first.speaker != USER and (rules.opens_with_user or first.calls):
             turns.insert(systems, _added_turn(OPENING_TEXT, seq=None, id="start"))
-            omitted.add_message(first.message, f"{OPENING_TEXT} added before it")
+            omitted.add_message(
+                first.message, "placeholder_added", f"{OPENING_TEXT} added before it"
+            )
     if turns:
         seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
         if seam.turn == (ASSISTANT, False):
@@ -385,7 +390,7 @@ def _trim_answer(last: Piece, target: Target, seam: Seam, omitted: Omissions) ->
     if is_refused and not target.format.startswith("ai-sdk"):
         last.text, seam.is_firm = last.text.rstrip(), False
         last.part = {**last.part, "text": last.text}
-        omitted.add(last, "white space at the end of the last answer")
+        omitted.add(last, "converted", "white space at the end of the last answer")
 
 
 def _ends_with(turns: list[Turn], earlier: str) -> str:
@@ -409,7 +414,11 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
                 piece.text or compact(piece.value)
             )
         elif is_before_cut and piece.signature and piece.signature.provider == "openai":
-            omitted.add(turn.pieces.pop(position), "reasoning that led to a shortened item")
+            omitted.add(
+                turn.pieces.pop(position),
+                "reasoning_dropped",
+                "reasoning that led to a shortened item",
+            )
 
 
 def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
@@ -426,7 +435,7 @@ def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
             else:
                 seam.is_firm = seam.is_firm and turn is not last  # The program's calls may follow.
                 _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
-                omitted.add_message(call.message, _MARKER_ADDED, call.position)
+                omitted.add_message(call.message, "result_missing", _MARKER_ADDED, call.position)
     return waiting
 
 
@@ -449,7 +458,7 @@ def _place_system_text(
             stays = rules.system == acceptance.AFTER_USER and before.speaker != ASSISTANT
         if not stays:
             turn.speaker = USER
-            omitted.add_message(turn.message, AS_USER)
+            omitted.add_message(turn.message, "role_changed", AS_USER)
 
 
 def _is_tool_change(piece: Piece) -> bool:
@@ -474,11 +483,15 @@ def _place_tool_changes(turns: list[Turn], seam: Seam, omitted: Omissions) -> li
             follows_user = turn.speaker == USER or is_answered
         if held and follows_user and _next_speaker(turns, position + 1) != USER:
             for each in held if turn.speaker != SYSTEM else ():
-                omitted.add_message(each.message, "moved behind the next message of a user")
+                omitted.add_message(
+                    each.message, "moved", "moved behind the next message of a user"
+                )
             placed += held
             held = []
     for turn in held:
-        omitted.add_message(turn.message, "a change of tools waits for the next message of a user")
+        omitted.add_message(
+            turn.message, "tool_dropped", "a change of tools waits for the next message of a user"
+        )
         seam.is_firm = False
     return placed
 
@@ -531,12 +544,12 @@ class Calls:
             before += self._seam.calls.count(given)
         call.call_id = request_id(self._rules.call_ids, given, before)
         if call.call_id != given or given == NO_ID:
-            self._omitted.add_message(call.message, _RENAMED, call.position)
+            self._omitted.add_message(call.message, "renamed", _RENAMED, call.position)
         # Gemini's own names may have dots and colons.
         is_geminis = call.original is not None and "parts" in call.original
         if not is_geminis and tool_name(call.name) != call.name:
             call.name = tool_name(call.name)
-            self._omitted.add_message(call.message, "tool renamed", call.position)
+            self._omitted.add_message(call.message, "renamed", "tool renamed", call.position)
 
     def add_result(self, result: Piece) -> bool:
         """Give the result to the latest call of its id that has none. True if it has found its
@@ -550,20 +563,22 @@ class Calls:
         if calls is None:
             is_approval = result.call_id in self._by_approval
             if not is_approval and not self._seam.approvals.count(result.call_id):
-                self._omitted.add(result, "a result whose call is not in the window")
+                self._omitted.add(
+                    result, "call_missing", "a result whose call is not in the window"
+                )
             return True
         call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
         if call.results and result.value == MARKER_TEXT:
             return True  # A person refused the call. The store waits for a result nevertheless.
         if result.value == MARKER_TEXT:
-            self._omitted.add_message(call.message, _MARKER_ADDED, call.position)
+            self._omitted.add_message(call.message, "result_missing", _MARKER_ADDED, call.position)
         elif result.call_id != call.call_id or result.call_id == NO_ID:
-            self._omitted.add_message(result.message, _RENAMED, result.position)
+            self._omitted.add_message(result.message, "renamed", _RENAMED, result.position)
         result.call_id, result.name = call.call_id, call.name
         if call.results:
             if _is_running(call):
                 return False
-            self._omitted.add(call.results[0], "a result that a later one replaces")
+            self._omitted.add(call.results[0], "superseded", "a result that a later one replaces")
             turn.results = [each for each in turn.results if each is not call.results[0]]
         _give(result, call, turn)
         return True
@@ -597,7 +612,9 @@ class Calls:
         if call is None or turn is None:
             if self._seam.approvals.count(approval_id):
                 raise CrossesSeam
-            self._omitted.add(approval, "an approval whose call is not in the window")
+            self._omitted.add(
+                approval, "call_missing", "an approval whose call is not in the window"
+            )
             return
         renamed = {"toolCallId": call.call_id} if "toolCallId" in part else {}
         call.approvals = (*call.approvals, {**part, **renamed})
@@ -687,7 +704,9 @@ class Arrivals:
         if is_late:
             self.pending.append(result)
         if is_late or not (last.results and last.results[-1] is result):
-            self._omitted.add_message(result.message, "result moved to its call", result.position)
+            self._omitted.add_message(
+                result.message, "moved", "result moved to its call", result.position
+            )
 
     def announce(
         self, turns: list[Turn], following: Message | None = None, speaker: str = ASSISTANT
@@ -705,7 +724,9 @@ class Arrivals:
         is_said = last is not None and last.speaker == ASSISTANT and not last.calls
         if arrived and speaker == ASSISTANT and is_said:
             turns.append(_announcement(arrived))
-            self._omitted.add_message(turns[-1].message, "a note on the late result added")
+            self._omitted.add_message(
+                turns[-1].message, "placeholder_added", "a note on the late result added"
+            )
 
 
 def _announcement(results: Sequence[Piece]) -> Turn:

@@ -14,7 +14,7 @@ file at a signed URL leaves with the first message that came after the URL had e
 
 from collections.abc import Callable, Sequence
 from copy import copy
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf
 from typing import Any, NamedTuple
 
@@ -22,9 +22,10 @@ import msgspec
 
 from context_windows.formats.arrangement import MAKERS, Target
 from context_windows.formats.dialects.anthropic import input_object
-from context_windows.formats.media_rules import Load, MediaRules, expiry_s, unix_s
+from context_windows.formats.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
+from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.repairs import Repairs
-from context_windows.formats.turns import ChangesWindow, Counts, Omissions, Seam, left_out
+from context_windows.formats.turns import ChangesWindow, Counts, Seam, left_out
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (
     GENERATED_IMAGE,
@@ -153,12 +154,12 @@ class Intake:
         parts, is_anthropics = list(message["parts"]), self._format == "anthropic"
         is_own = source_format(message) == "anthropic"
         for position, part in enumerate(parts):
-            reasons: list[str] = []
+            reasons: list[Reason] = []
             is_whole = is_anthropics and (is_own or part["type"] != "text")
             made = self._repairs.repaired(part, is_whole, reasons)
-            for why in reasons:
+            for code, why in reasons:
                 parts[position] = made or _text(f"[{part['type']} left out]")
-                self._omitted.add_message(message, why, position)
+                self._omitted.add_message(message, code, why, position)
         return {**message, "parts": parts}
 
     def _add_call(self, place: _Place) -> None:
@@ -168,7 +169,7 @@ class Intake:
             return
         is_blank = isinstance(call.value, str) and not call.value.strip()
         part = {**call.part, "input": {} if is_blank else input_object(call.value)}
-        self._replace(place, part, "arguments that are no object stand in one")
+        self._replace(place, part, Reason("converted", "arguments that are no object stand in one"))
 
     def _add_result(self, place: _Place) -> None:
         result = place.piece
@@ -181,7 +182,8 @@ class Intake:
                 part = {name: result.part[name] for name in result.part if name not in _ERROR_FLAGS}
                 part |= {"state": "output-available"} if "state" in part else {}
                 part = self._with_output(part, [each.part for each in found])
-                self._replace(place, part, "an error with files sent as a result that says so")
+                why = "an error with files sent as a result that says so"
+                self._replace(place, part, Reason("converted", why))
             for item, piece in enumerate(found):
                 if piece.media:
                     self._add_file(place._replace(output=found, item=item), piece, piece.media)
@@ -199,7 +201,7 @@ class Intake:
         elif piece.kind == OTHER and is_empty_file(part):
             self._leave_out(place, piece, _EMPTY)
         elif piece.kind == OTHER and part_kind(part) == MEDIA and self._rules.is_lost(piece):
-            self._leave_out(place, piece, "a file that the model's provider cannot load")
+            self._leave_out(place, piece, UNLOADABLE)
         elif part["type"] == GENERATED_IMAGE and self._format == "openai-responses":
             self._count(place, Load(file_bytes=base64_chars(string_or_empty(part.get("result")))))
         else:
@@ -212,7 +214,8 @@ class Intake:
 
     def _check_citations(self, place: _Place) -> None:
         if (cited := self._citations.checked(place.piece)) is not place.piece.part:
-            self._replace(place, cited, "citations are left out or renumbered: a source left")
+            why = "citations are left out or renumbered: a source left"
+            self._replace(place, cited, Reason("citation_changed", why))
 
     def _document_text(self, piece: Piece) -> str:
         """What a document of text says, if the format has no such block."""
@@ -240,7 +243,8 @@ class Intake:
             self._leave_out(place, piece, why)
             return
         if media.is_mislabelled:
-            self._replace(place, relabelled(piece.part, media), f"the file is {media.mime}")
+            why = Reason("converted", f"the file is {media.mime}")
+            self._replace(place, relabelled(piece.part, media), why)
         if self._format == "gemini" and (signature := piece.part.get("thoughtSignature")):
             # That of a generated image is as large as the image.
             load = load.plus(Load(file_bytes=base64_chars(string_or_empty(signature))))
@@ -260,15 +264,15 @@ class Intake:
         """Let the oldest files give way: down to half of each exceeded limit, but those of the
         newest message only down to the limit."""
 
-        def relieves(place: _Place, load: Load, _: float) -> bool:
+        def relieves(excess: Reason, place: _Place, load: Load, _: float) -> bool:
             share = 1.0 if place.number == newest else 0.5
             return self._rules.relieves(excess, self._load, load, share)
 
         while excess := self._rules.excess(self._load):
-            self._give_way(excess, relieves)
+            self._give_way(excess, partial(relieves, excess))
         self._note_rewrite(self.messages[newest]["seq"] or 0, self.messages)
 
-    def _give_way(self, why: str, leaves: Callable[[_Place, Load, float], bool]) -> None:
+    def _give_way(self, why: Reason, leaves: Callable[[_Place, Load, float], bool]) -> None:
         """Leave out earlier files. They are asked in their order."""
         if not self._is_first:
             raise ChangesWindow
@@ -296,10 +300,10 @@ class Intake:
     def _send_as_text(self, place: _Place, text: str) -> None:
         """From another format this is a conversion like any other, and no change."""
         is_own = source_format(place.piece.message) == self._format
-        why = "a file of text is sent as text" if is_own else ""
+        why = Reason("converted", "a file of text is sent as text") if is_own else None
         self._replace(place, _text(text), why)
 
-    def _leave_out(self, place: _Place, piece: Piece, why: str) -> None:
+    def _leave_out(self, place: _Place, piece: Piece, why: Reason) -> None:
         if piece.part["type"] == GENERATED_IMAGE:
             # The item stays, as OpenAI refuses reasoning without the item that it led to.
             self._replace(place, {**piece.part, "result": None}, why)
@@ -307,7 +311,7 @@ class Intake:
         self._citations.lose(piece)
         self._replace(place, _text(left_out([piece])), why)
 
-    def _replace(self, place: _Place, part: Part, why: str) -> None:
+    def _replace(self, place: _Place, part: Part, why: Reason | None) -> None:
         message, position = self.messages[place.number], place.piece.position
         parts = list(message["parts"])
         if place.output is not None:
@@ -316,7 +320,7 @@ class Intake:
         parts[position] = part
         self.messages[place.number] = {**message, "parts": parts}
         if why:
-            self._omitted.add_message(message, why, position)
+            self._omitted.add_message(message, *why, position)
 
     def _with_output(self, result: Part, items: list[Part]) -> Part:
         """A result with other items, in its own shape."""
@@ -348,8 +352,8 @@ def _are_plain(parts: list[Part]) -> bool:
     return True
 
 
-_EMPTY = "the file is empty, or is no base64"
-_EXPIRED = "the file's URL has expired"
+_EMPTY = Reason("media_unreadable", "the file is empty, or is no base64")
+_EXPIRED = Reason("media_unreadable", "the file's URL has expired")
 
 
 def _time_s(message: Message) -> float:
@@ -604,15 +608,15 @@ def as_model_reads(
     kept = []
     for earlier in messages[:index]:
         if earlier.get("token_count") == 0 and earlier["role"] not in ("system", "developer"):
-            omitted.add_message(earlier, "a provider's compaction stands for it")
+            omitted.add_message(earlier, "superseded", "a provider's compaction stands for it")
         else:
             kept.append(earlier)
     # Blank parts keep the positions that `omitted` names.
     parts = [{"type": "text", "text": ""}] * position + message["parts"][position:]
     text = str(part.get("content") or part["text"]) if provider == "anthropic" else ""
     parts[position] = {"type": "text", "text": text}
-    why = "is sent as text" if text else "is left out"
-    omitted.add_message(message, f"a compaction that the model cannot read {why}", position)
+    why = f"a compaction that the model cannot read is {'sent as text' if text else 'left out'}"
+    omitted.add_message(message, "converted" if text else "part_dropped", why, position)
     changed = {name: value for name, value in message.items() if name != "source"}
     return [*kept, {**changed, "parts": parts}, *messages[index + 1 :]]
 

@@ -25,6 +25,7 @@ from msgspec import DecodeError, json
 
 from context_windows.formats.acceptance import MISTRAL_MODELS
 from context_windows.formats.arrangement import MAKERS, Target
+from context_windows.formats.omissions import Reason
 from context_windows.formats.turns import ASSISTANT
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (
@@ -40,6 +41,8 @@ from context_windows.messages.shapes import object_or_empty, source_format
 from context_windows.models.catalog import model_named
 
 MB = 2**20
+
+UNLOADABLE = Reason("media_unreadable", "a file that the model's provider cannot load")
 
 
 class Limits(NamedTuple):
@@ -143,7 +146,7 @@ def unix_s(time: str | datetime) -> float:
 
 
 class MediaRules:
-    """Decides about the files of one request. A reason is a few words, and "" if there is none."""
+    """Decides about the files of one request."""
 
     def __init__(self, target: Target) -> None:
         self._format, self._model, self._rules = target.format, target.model, target.rules
@@ -165,7 +168,7 @@ class MediaRules:
         is_openai = self._model.startswith(MAKERS["openai"])
         return OPENAI if is_openai or _PROVIDERS.get(self._format) == "openai" else Limits()
 
-    def _limited_amounts(self) -> dict[str, tuple[float, Callable[[Load, Load], int]]]:
+    def _limited_amounts(self) -> dict[Reason, tuple[float, Callable[[Load, Load], int]]]:
         """By reason: a limit, and how much of it a load takes in a request with another one."""
         limits = self._limits
         amounts: dict[str, tuple[float, Callable[[Load, Load], int]]] = {
@@ -179,12 +182,12 @@ class MediaRules:
             "bytes of files": (limits.file_bytes, lambda load, _: load.file_bytes),
         }
         return {
-            f"the model takes {limit:,.0f} {name}": (limit, amount)
+            Reason("media_over_limit", f"the model takes {limit:,.0f} {name}"): (limit, amount)
             for name, (limit, amount) in amounts.items()
             if limit != inf
         }
 
-    def why_not(self, piece: Piece, media: Media, is_result: bool) -> str:
+    def why_not(self, piece: Piece, media: Media, is_result: bool) -> Reason | None:
         """Why the model cannot get a file of this kind, from this speaker or from this place."""
         kinds = self._rules.media
         if media.url and (not media.mime or "*" in media.mime):
@@ -194,16 +197,17 @@ class MediaRules:
         # Bedrock reads documents for every model.
         is_read = media.kind == "file" and self._format == "bedrock"
         if kinds is not None and media.kind not in kinds and not is_read:
-            return f"the model takes no {_KINDS[media.kind]}"
+            return Reason("media_unsupported", f"the model takes no {_KINDS[media.kind]}")
         if not is_result and not self._takes_from_speaker(piece, media):
-            return "the model takes files from a user only"
+            return Reason("media_unsupported", "the model takes files from a user only")
         if not self._loads(piece, media, is_result):
-            return "a file that the model's provider cannot load"
+            return UNLOADABLE
         if is_error_page(media):
-            return "the file is no image"
+            return Reason("media_unreadable", "the file is no image")
         if not self._takes_type(piece, media):
-            return f"the model takes no {media.mime[:80] or 'file of an unknown type'} like this"
-        return ""
+            name = media.mime[:80] or "file of an unknown type"
+            return Reason("media_unsupported", f"the model takes no {name} like this")
+        return None
 
     def _is_own(self, piece: Piece) -> bool:
         """Whether the piece came in the format of the request, which is one provider's."""
@@ -307,24 +311,26 @@ class MediaRules:
         pages = measure(media) if media.mime == PDF and media.data else 0
         return Load(documents=int(media.kind == "file"), pages=pages, file_bytes=size)
 
-    def why_unfit(self, media: Media, load: Load) -> str:
+    def why_unfit(self, media: Media, load: Load) -> Reason | None:
         """Why a single file is too large, or cannot be opened."""
         limits = self._limits
         if load.pages == UNREADABLE:
-            return "the file is no PDF, is cut off, or needs a password"
+            return Reason("media_unreadable", "the file is no PDF, is cut off, or needs a password")
         if load.side_px > limits.side_px:
-            return f"the model takes images of {limits.side_px:,.0f} pixels a side"
+            why = f"the model takes images of {limits.side_px:,.0f} pixels a side"
+            return Reason("media_over_limit", why)
         most = {"image": limits.image_bytes, "file": limits.document_bytes}.get(media.kind, inf)
         if load.file_bytes > most:
-            return f"the model takes {_KINDS[media.kind]} of {most:,.0f} bytes in base64"
-        return ""
+            why = f"the model takes {_KINDS[media.kind]} of {most:,.0f} bytes in base64"
+            return Reason("media_over_limit", why)
+        return None
 
-    def excess(self, load: Load) -> str:
+    def excess(self, load: Load) -> Reason | None:
         """Why files are too many for a request."""
         amounts = self._amounts.items()
-        return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), "")
+        return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), None)
 
-    def relieves(self, excess: str, whole: Load, file: Load, share: float) -> bool:
+    def relieves(self, excess: Reason, whole: Load, file: Load, share: float) -> bool:
         """Whether leaving out a file brings a request nearer to a share of the exceeded limit."""
         limit, amount = self._amounts[excess]
         return amount(whole, whole) > share * limit and amount(file, whole) > 0

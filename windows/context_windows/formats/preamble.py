@@ -19,7 +19,8 @@ from typing import Any
 import msgspec
 
 from context_windows.formats.acceptance import tool_name
-from context_windows.formats.turns import SYSTEM, Arrangement, Omissions
+from context_windows.formats.omissions import Omissions, Reason
+from context_windows.formats.turns import SYSTEM, Arrangement
 from context_windows.messages.parts import TEXT
 from context_windows.messages.shapes import FormatError, Message, object_or_empty
 
@@ -200,12 +201,14 @@ def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omiss
             is_bare = shape == "gemini" and "name" in tool.given
             (declared if is_bare else written).append(tool.given)
             continue
-        losses = [f"{format} has no tool {_label(tool.hosted)}"] if tool.hosted else []
+        losses: list[Reason] = []
+        if tool.hosted:
+            losses.append(Reason("tool_dropped", f"{format} has no tool {_label(tool.hosted)}"))
         for function in tool.functions:
             if made := _converted(function, tool, shape, names, losses):
                 (declared if shape == "gemini" else written).append(made)
-        for why in losses:
-            omitted.add_tool(position, why)
+        for code, why in losses:
+            omitted.add_tool(position, code, why)
     if declared:
         written.insert(0, {"functionDeclarations": declared})
     if not written:
@@ -363,21 +366,25 @@ def _without(members: Json, *names: str) -> Json:
 
 
 def _converted(
-    function: Function, tool: Tool, shape: str, names: set[str], losses: list[str]
+    function: Function, tool: Tool, shape: str, names: set[str], losses: list[Reason]
 ) -> Json | None:
     """A function in another shape. Adds its name to those that are taken, and what it loses."""
     name = tool_name(function.name)  # as in the calls of the window
     if name in names:
-        losses.append(f"{function.name} would have the name of another tool")
+        losses.append(
+            Reason("tool_dropped", f"{function.name} would have the name of another tool")
+        )
         return None
     names.add(name)
     if name != function.name:
-        losses.append(f"{function.name} has the name {name}, which all providers take")
+        why = f"{function.name} has the name {name}, which all providers take"
+        losses.append(Reason("renamed", why))
     # Each provider has its own rules for the schemas of strict tools.
     is_openai = {shape, *tool.formats} <= {CHAT, RESPONSES, AI_SDK} and tool.formats
     kept = {"strict": True} if is_openai and function.others.get("strict") is True else {}
     if lost := [key for key, value in function.others.items() if value and key not in kept]:
-        losses.append(f"{function.name} loses {', '.join(lost)} in this format")
+        why = f"{function.name} loses {', '.join(lost)} in this format"
+        losses.append(Reason("field_dropped", why))
     return _WRITERS[shape](msgspec.structs.replace(function, name=name, others=kept))
 
 

@@ -16,6 +16,7 @@ from context_windows.formats.dialects import (
     openai,
     responses,
 )
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.originals import (
     build_source,
     checksum,
@@ -24,7 +25,6 @@ from context_windows.formats.originals import (
 )
 from context_windows.formats.turns import (
     Arrangement,
-    Omissions,
     counted_members,
     message_members,
     request_members,

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from context_windows.formats.omissions import Reason
 from context_windows.messages.shapes import Part, compact, object_or_empty
 
 _MCP_MEMBERS = ("id", "annotations", "meta", "_meta")
@@ -31,7 +32,7 @@ class Repairs(msgspec.Struct):
     """Of those that messages have defined."""
     has_short_mark: bool = False
 
-    def repaired(self, block: Any, is_anthropics: bool, reasons: list[str]) -> Any:
+    def repaired(self, block: Any, is_anthropics: bool, reasons: list[Reason]) -> Any:
         """The block as Claude takes it; None if nothing of it is left. `is_anthropics`: it is sent
         in Anthropic's format, with all its members. Adds to `reasons` for each change."""
         if isinstance(block, list):
@@ -40,7 +41,8 @@ class Repairs(msgspec.Struct):
         if not isinstance(block, dict):
             return block
         if is_anthropics and self._is_gone(block):
-            reasons.append("a reference to a tool that the request does not have")
+            why = "a reference to a tool that the request does not have"
+            reasons.append(Reason("tool_dropped", why))
             return None
         block = {
             name: self.repaired(each, is_anthropics, reasons) if name in _HOLDERS else each
@@ -48,7 +50,7 @@ class Repairs(msgspec.Struct):
         }
         if is_anthropics and block.get("type") in ("text", "image", "document"):
             for name in [name for name in _MCP_MEMBERS if name in block]:
-                reasons.append(f"fields left out: {name}")
+                reasons.append(Reason("field_dropped", f"fields left out: {name}"))
                 del block[name]
         for name in _MARKS:
             if not isinstance(mark := block.get(name), dict):
@@ -56,7 +58,8 @@ class Repairs(msgspec.Struct):
             if mark.get("ttl") != "1h":
                 self.has_short_mark = True
             elif self.has_short_mark:
-                reasons.append("a cache mark of an hour behind one of 5 minutes gets 5 minutes")
+                why = "a cache mark of an hour behind one of 5 minutes gets 5 minutes"
+                reasons.append(Reason("cache_mark_changed", why))
                 block[name] = {**mark, "ttl": "5m"}
         return block
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,
@@ -19,7 +20,6 @@ from context_windows.formats.turns import (
     USER,
     CrossesSeam,
     LastTurn,
-    Omissions,
     Seam,
     Turn,
     left_out,
@@ -62,7 +62,7 @@ class _Shape:
             self._append(turn)  # The app needs its calls and approvals as they came.
             return
         if turn.speaker == SYSTEM and not self._rules.system_prompt:
-            self._omitted.add_message(turn.message, "system text sent as a user's")
+            self._omitted.add_message(turn.message, "role_changed", "system text sent as a user's")
             turn = _turn(USER, turn.pieces)
         if self._rules.alternates:  # Otherwise only the calls change.
             turn = self._joined(self._readable(turn) if turn.speaker == ASSISTANT else turn)
@@ -81,11 +81,13 @@ class _Shape:
         pieces = []
         for piece in turn.pieces:
             if piece.kind == REASONING and not self._rules.reasoning_field:
-                self._omitted.add(piece, "the model takes no reasoning")
+                self._omitted.add(piece, "reasoning_dropped", "the model takes no reasoning")
             else:
                 pieces.append(piece)
         if not any(piece.kind in (TEXT, CALL) for piece in pieces):
-            self._omitted.add_message(turn.message, "a note added to an answer without text")
+            self._omitted.add_message(
+                turn.message, "placeholder_added", "a note added to an answer without text"
+            )
             return _turn(ASSISTANT, [*pieces, _text(left_out(turn.pieces), turn.pieces[-1])])
         return turn if len(pieces) == len(turn.pieces) else _turn(ASSISTANT, pieces)
 
@@ -95,14 +97,16 @@ class _Shape:
         if self.last() == (turn.speaker, False):
             if not self.turns:
                 raise CrossesSeam
-            self._omitted.add_message(self.turns[-1].message, "joined to the message behind it")
-            self._omitted.add_message(turn.message, "joined to the message before it")
+            self._omitted.add_message(
+                self.turns[-1].message, "joined", "joined to the message behind it"
+            )
+            self._omitted.add_message(turn.message, "joined", "joined to the message before it")
             pieces = [*self.turns.pop().pieces, *pieces]
         joined: list[Piece] = []
         for piece in pieces:
             if joined and joined[-1].kind == piece.kind == TEXT:
                 if piece.message is turn.message and piece is not turn.pieces[0]:
-                    self._omitted.add(piece, "joined to the text before it")
+                    self._omitted.add(piece, "joined", "joined to the text before it")
                 self._report_members(joined[-1], piece)
                 joined[-1] = _text(f"{joined[-1].text}\n\n{piece.text}", joined[-1])
             else:
@@ -123,7 +127,7 @@ class _Shape:
             for result in piece.results:
                 text, found = text_and_media(result)
                 if found:
-                    self._omitted.add(result, "media of a result sent in a user's message")
+                    self._omitted.add(result, "moved", "media of a result sent in a user's message")
                     piece = replace(piece, results=(_with_text(result, text),))
                     media += found
             pieces.append(piece)
@@ -135,7 +139,7 @@ class _Shape:
         texts = [piece for piece in turn.pieces if piece.kind == TEXT]
         if texts and not rules.text_with_calls:
             for piece in texts:
-                self._omitted.add(piece, "text beside a call sent in a message of its own")
+                self._omitted.add(piece, "moved", "text beside a call sent in a message of its own")
             yield _turn(ASSISTANT, [_text("\n\n".join(each.text for each in texts), texts[0])])
             if not rules.text_before_calls:
                 yield _turn(USER, [_text(CONTINUE_TEXT % turn.calls[0].call_id, texts[0])])
@@ -148,7 +152,7 @@ class _Shape:
         yield _turn(ASSISTANT, [*(piece for piece in turn.pieces if piece.kind != CALL), first])
         for call in turn.calls[1:]:
             self._omitted.add_message(
-                call.message, "a parallel call sent in a message of its own", call.position
+                call.message, "moved", "a parallel call sent in a message of its own", call.position
             )
             yield _turn(ASSISTANT, [call])
 
@@ -157,7 +161,7 @@ class _Shape:
         results = [result for call in turn.calls for result in call.results]
         for result, came in zip(results, turn.results, strict=False):
             if result is not came:
-                self._omitted.add_message(result.message, "sent in the order of the calls")
+                self._omitted.add_message(result.message, "moved", "sent in the order of the calls")
         return replace(turn, results=results)
 
     def _as_text(self, turn: Turn) -> Iterator[Turn]:
@@ -167,8 +171,12 @@ class _Shape:
             if piece.kind == TEXT:
                 said.append(piece.text)
             for result in piece.results:
-                self._omitted.add(piece, "a call sent as text: the request has no tools")
-                self._omitted.add(result, "a result sent as text: the request has no tools")
+                self._omitted.add(
+                    piece, "converted", "a call sent as text: the request has no tools"
+                )
+                self._omitted.add(
+                    result, "converted", "a result sent as text: the request has no tools"
+                )
                 value = piece.value if isinstance(piece.value, str) else compact(piece.value or {})
                 said.append(f"[call of {piece.name}] {value}")
                 kind = "error" if result.is_error else "result"
@@ -181,7 +189,9 @@ class _Shape:
     def _append(self, turn: Turn) -> None:
         turns = self.turns
         if turn.speaker == USER and self.last().has_calls:
-            self._omitted.add_message(turn.message, "an answer to the results added before it")
+            self._omitted.add_message(
+                turn.message, "placeholder_added", "an answer to the results added before it"
+            )
             turns.append(_turn(ASSISTANT, [_text(RECEIVED_TEXT, turn.pieces[0])]))
         if _is_rewritten(turn.message):
             # Steps of a UI message that stay as they came are written together, behind it.

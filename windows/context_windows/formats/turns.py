@@ -1,10 +1,5 @@
 """What the arrangement makes and the dialects write: turns, in which each call has its results.
 
-A message goes back as it came, or `Omissions` reports why not. A piece of a message that came in
-the request's format has that message as its `original`. A dialect writes the piece from there, with
-all that the store does not know, unless `Omissions.has` it: so a step that changes a piece must
-report it, or the change is not sent.
-
 A window can be cut at a seam between two messages, so that the messages on each side are written by
 themselves. The steps of the writer note in a `Seam` the little that later messages depend on.
 Invariant: a step that would change anything before the seam raises `CrossesSeam`. So `find_seams`
@@ -22,7 +17,7 @@ import msgspec
 from context_windows.formats.acceptance import CACHE_MARKS_MAX
 from context_windows.formats.originals import added_members
 from context_windows.messages.outputs import contents
-from context_windows.messages.parts import CALL, MEDIA, RESULT, TEXT, Piece, part_kind
+from context_windows.messages.parts import MEDIA, RESULT, Piece, part_kind
 from context_windows.messages.shapes import Message, Part
 
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
@@ -30,8 +25,6 @@ SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
 OPENING_TEXT = "[start]"
 """The question before a model's first words if the conversation has none: some providers require
 that a user speaks first, and all require it before a call."""
-
-AS_USER = "system text sent as a user's"
 
 RECEIVED_TEXT = "[results received]"
 """The model's turn between results and a user's words, where one message cannot have both."""
@@ -61,92 +54,6 @@ class Arrangement(msgspec.Struct):
     """Calls at the end without a result."""
     marked: list["Marked"] = []
     """The dialect adds its blocks that have cache marks, in their order."""
-
-
-Entry = tuple[int | None, int | None, str, str]
-"""Of `omitted`: seq, part, why, and the setting or ""."""
-
-
-class Omissions:
-    """How a request differs from its messages: all that is left out, changed or added.
-
-    `why` is a few words. An entry is there once, however often it is added.
-    """
-
-    def __init__(self) -> None:
-        self._entries: dict[Entry, None] = {}
-        self._parts: set[tuple[int, int, bool]] = set()
-
-    def add(self, piece: Piece, why: str) -> None:
-        """Report that a piece is left out, or that its content is changed."""
-        self._parts.add((id(piece.message["parts"]), piece.position, piece.kind == RESULT))
-        self.add_message(piece.message, why, piece.position)
-
-    def add_message(self, message: Message, why: str, part: int | None = None) -> None:
-        """Report a change of a message, or of the part at a position, that leaves the content as
-        it is: another role, place or id."""
-        self._entries[message["seq"], part, why, message.get("setting", "")] = None
-
-    def add_tool(self, position: int, why: str) -> None:
-        """Report a change of an element of the setting `tools`."""
-        self._entries[None, position, why, "tools"] = None
-
-    def add_joined(self, pieces: Sequence[Piece]) -> None:
-        """Report the messages that have become one with others. `pieces` are those of that one. It
-        is no change if a format keeps in one message what another has in several, such as
-        results."""
-        if len(pieces) < 2 or _are_of_one_message(pieces):
-            return
-        speakers = {id(piece.message) for piece in pieces if piece.kind in (TEXT, MEDIA)}
-        for piece in pieces:
-            if piece.original is not None or (len(speakers) > 1 and id(piece.message) in speakers):
-                self.add_message(piece.message, "joined with a neighbour")
-
-    def add_lost_members(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
-        """Report the members that a message loses because it is not written from its original."""
-        lost = unknown_members(message)
-        if "name" in lost and (
-            all(piece.kind == RESULT for piece in pieces)
-            or (format == "openai" and any(piece.by_other_model for piece in pieces))
-        ):
-            del lost["name"]  # The call has it, or the dialect keeps it.
-        for piece in pieces:
-            if len(piece.part) > 2 and piece.kind in (TEXT, CALL, RESULT, MEDIA):
-                if piece.signature and format in (
-                    _UNSIGNED_CALLS if piece.kind == CALL else _UNSIGNED_TEXTS
-                ):
-                    self.add_message(message, SIGNATURE_LOST, piece.position)
-                if _NEVER_LOST.issuperset(piece.part):
-                    continue
-                places = (*_OPTIONS, "extra_content") if piece.signature else ()
-                kept = ("name", *_KEPT.get(format, ()), *places)
-                for name, value in piece.part.items():
-                    if value and name not in _TRANSLATED and name not in kept:
-                        lost[name] = None
-        if lost:
-            self.add_message(message, f"fields left out: {', '.join(lost)[:NAMES_CHARS_MAX]}")
-
-    def has(self, piece: Piece) -> bool:
-        """Whether `add` has reported the piece, or something inside it."""
-        if not self._parts:
-            return False
-        key = (id(piece.message["parts"]), piece.position)
-        return (*key, False) in self._parts or (
-            piece.kind == RESULT and (*key, True) in self._parts
-        )
-
-    def is_as_it_came(self, piece: Piece) -> bool:
-        """Whether the piece is written from its original."""
-        if piece.original is None or self.has(piece):
-            return False
-        if piece.kind == TEXT and piece.part.get("text") != piece.text:
-            return False
-        # Media that was found inside a text or an object needs parts of its own.
-        may_hide_media = piece.kind == RESULT and not isinstance(piece.value, list)
-        return not may_hide_media or isinstance(contents(piece), str)
-
-    def entries(self) -> Collection[Entry]:
-        return self._entries.keys()
 
 
 def left_out(pieces: Sequence[Piece]) -> str:
@@ -183,7 +90,7 @@ _DATA = frozenset(
 )
 """Members whose nulls are values."""
 
-_TRANSLATED = frozenset(
+TRANSLATED = frozenset(
     {
         *("type", "role", "content", "text", "refusal", "state", "status", "index", "item"),
         *("thinking", "reasoning", "summary", "signature", "thoughtSignature", "encrypted_content"),
@@ -201,16 +108,7 @@ _TRANSLATED = frozenset(
 )
 """Members that pieces carry into every format, or that mean nothing to a model."""
 
-_OPTIONS = ("providerOptions", "providerMetadata", "callProviderMetadata", "extras")
-_KEPT = {
-    "anthropic": ("citations", "context", "title", "transformations", "caller", "toolset_name"),
-    "openai": ("detail",),
-    "openai-responses": ("detail",),
-    "ai-sdk-model": _OPTIONS,
-}
-"""Members that a format also takes from the parts of others."""
-
-_NEVER_LOST = _TRANSLATED | {"name"}
+OPTIONS = ("providerOptions", "providerMetadata", "callProviderMetadata", "extras")
 
 
 def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
@@ -264,7 +162,7 @@ def unknown_members(message: Message) -> dict[str, Any]:
     if not source or len(source) == 1:
         return {}
     found = added_members(source, RESPONSE_MEMBERS)
-    return {name: value for name, value in found if value and name not in _TRANSLATED}
+    return {name: value for name, value in found if value and name not in TRANSLATED}
 
 
 def counted_members(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
@@ -274,7 +172,7 @@ def counted_members(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
     found = [
         (
             position,
-            {name: part[name] for name in part if name not in _TRANSLATED and name != "name"},
+            {name: part[name] for name in part if name not in TRANSLATED and name != "name"},
         )
         for position, part in enumerate(parts)
         if len(part) > 2 and part["type"] in ("text", "tool_call", "tool_use", "tool-call")
@@ -290,24 +188,18 @@ def counted_members(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
 
 _UNREAD = (
     *("cache_control", "prompt_cache", "citations", "annotations", "executed_tools", "phase"),
-    *("caller", "bedrock", "__", *_OPTIONS),
+    *("caller", "bedrock", "__", *OPTIONS),
 )
 """Beginnings of the names of members that are for the provider or the SDK, not for the model."""
-
-NAMES_CHARS_MAX = 200
-SIGNATURE_LOST = "a signature left out"
-_UNSIGNED_CALLS = ("anthropic", "bedrock", "openai-responses")
-_UNSIGNED_TEXTS = (*_UNSIGNED_CALLS, "openai")
-"""Formats without a place for the signature of a call, and for that of a text."""
 
 
 def sole_original(pieces: Sequence[Piece]) -> dict[str, Any] | None:
     """The original of the pieces, if they are all of one message."""
-    is_sole = len(pieces) == 1 or (pieces and _are_of_one_message(pieces))
+    is_sole = len(pieces) == 1 or (pieces and are_of_one_message(pieces))
     return pieces[0].original if is_sole else None
 
 
-def _are_of_one_message(pieces: Sequence[Piece]) -> bool:
+def are_of_one_message(pieces: Sequence[Piece]) -> bool:
     return all(piece.message is pieces[0].message for piece in pieces)
 
 
@@ -434,31 +326,6 @@ _MODEL = ("assistant", "model")
 def _is_result(message: Message) -> bool:
     parts = message["parts"]
     return message["role"] == "tool" or (bool(parts) and part_kind(parts[0]) == RESULT)
-
-
-def system_before_user(
-    messages: list[dict[str, Any]], systems: Sequence[Message], seam: Seam, omitted: Omissions
-) -> list[dict[str, Any]]:
-    """Messages where system text must have an answer behind it, or nothing: the text is a user's if
-    the answer was left out. `systems` are the stored messages of those with the role `system`."""
-    # The app goes on with a user's message if the answer that was left out is the last message.
-    user_goes_on = seam.ends_with == ASSISTANT
-    roles = [message["role"] for message in messages] + [USER if user_goes_on else ""]
-    if seam.role == SYSTEM and roles[0] == USER:
-        raise CrossesSeam
-    if user_goes_on and roles[-2:] == [SYSTEM, USER]:
-        seam.is_firm = False
-    stored = iter(systems)
-    has_begun = bool(seam.role)
-    settled = []
-    for message, after in zip(messages, roles[1:], strict=True):
-        origin = next(stored) if message["role"] == SYSTEM else None
-        if has_begun and origin is not None and after == USER:
-            message = {**message, "role": USER}
-            omitted.add_message(origin, AS_USER)
-        has_begun = has_begun or message["role"] != SYSTEM
-        settled.append(message)
-    return settled
 
 
 # --- marks for the prompt cache -----------------------------------------------------------------

@@ -30,6 +30,7 @@ from context_windows.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_ru
 from context_windows.formats.arrangement import Target, arrange
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.intake import Intake, Measure, Taken, as_model_reads
+from context_windows.formats.omissions import Entry, Omissions, Reason
 from context_windows.formats.preamble import (
     app_names,
     count_marks,
@@ -44,8 +45,6 @@ from context_windows.formats.turns import (
     ChangesWindow,
     Counts,
     CrossesSeam,
-    Entry,
-    Omissions,
     Room,
     Seam,
     Turn,
@@ -62,8 +61,8 @@ class ProviderWindow(NamedTuple):
     """What a provider's client takes.
 
     `body` holds the client's own arguments, such as `system` and `messages`. `omitted` names all
-    that is left out, changed or added: `[{"seq", "part", "why"}]`, `part` being the position in the
-    message, or None.
+    that is left out, changed or added: `[{"seq", "part", "code", "why"}]`, `part` being the
+    position in the message, or None, and `code` an `OmissionCode`.
     A model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
     """
 
@@ -263,7 +262,7 @@ class Writer(msgspec.Struct, frozen=True):
         members = {} if self._seam.has_begun else run.body
         if not (entries := run.omitted.entries()):
             return Written(members, elements), self._unplaced
-        unplaced = {each for each in entries if each[0] is None and not each[3]}
+        unplaced = {each for each in entries if each[0] is None and not each[4]}
         placed = sorted((e for e in entries if e not in unplaced), key=lambda each: each[0] or 0)
         return Written(members, elements, _listed(placed)), self._unplaced | unplaced
 
@@ -303,7 +302,7 @@ def begin(
         names = [tool.get("name") for tool in of_tools.get("tools", ())]
         repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.
     for position in range(len(tools) if tools and not rules.tools else 0):
-        omitted.add_tool(position, "the model takes no tools")
+        omitted.add_tool(position, "tool_dropped", "the model takes no tools")
     room = Room(max(0, CACHE_MARKS_MAX - count_marks(of_tools)))
     first = instructions_message(instructions) if instructions else None
     written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
@@ -314,10 +313,13 @@ def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omiss
     made = []
     for position, tool in enumerate(tools.values() if isinstance(tools, dict) else tools):
         flat = without_top_union(tool)
-        reasons = [] if flat == tool else ["the union at the top of its schema is one object"]
+        if flat != tool:
+            why = "the union at the top of its schema is one object"
+            omitted.add_tool(position, "converted", why)
+        reasons: list[Reason] = []
         made.append(repairs.repaired(flat, False, reasons) if target.is_claude else flat)
-        for why in reasons:
-            omitted.add_tool(position, why)
+        for code, why in reasons:
+            omitted.add_tool(position, code, why)
     return dict(zip(tools, made, strict=True)) if isinstance(tools, dict) else made
 
 
@@ -337,8 +339,9 @@ def write_window(
 
 def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
     return [
-        {"seq": seq, "part": part, "why": why} | ({"setting": setting} if setting else {})
-        for seq, part, why, setting in entries
+        {"seq": seq, "part": part, "code": code, "why": why}
+        | ({"setting": setting} if setting else {})
+        for seq, part, code, why, setting in entries
     ]
 
 

@@ -275,5 +275,6 @@ class Window(Mapping[str, Any]):
 
     @property
     def omitted(self) -> list[dict[str, Any]]:
-        """All that is left out, changed or added for the model: `seq`, `part` and `why`."""
+        """All that is left out, changed or added for the model: `seq`, `part`, a `code` for
+        programs, such as "media_unsupported", and `why` for people."""
         return list(self.body.get("omitted", ()))

@@ -27,6 +27,7 @@ from context_node.state.api.fields import (
 from context_node.state.api.searches import RecallResult
 from context_node.state.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
 from context_node.state.shard.audit import Cause
+from context_windows.formats.omissions import OmissionCode
 from context_windows.preparation.fields import JsonObject, Parent, Parts
 
 CONFIG_FIELDS = (
@@ -209,7 +210,10 @@ class Omission(msgspec.Struct, frozen=True):
 
     seq: Seq | None
     part: Count | None
+    code: OmissionCode
+    """The kind of change, for programs."""
     why: str
+    """The reason, for people. Its wording may change."""
     setting: Literal["instructions", "tools"] | UnsetType = UNSET
 
 

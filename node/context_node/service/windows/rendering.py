@@ -535,7 +535,7 @@ def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
             first = max(segment.from_seq, rewritten_seq + 1)
             seqs += range(segment.to_seq, first - 1, -1)[: UNSENT_MAX - len(seqs)]
     why = "a blank message, or a result without its call"
-    return [{"seq": seq, "part": None, "why": why} for seq in reversed(seqs)]
+    return [{"seq": seq, "part": None, "code": "blank", "why": why} for seq in reversed(seqs)]
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:

@@ -10,18 +10,17 @@ from collections.abc import Iterable
 from typing import Any
 
 from context_windows.formats.acceptance import BETWEEN, ModelRules
-from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.dialects.anthropic import input_object, system_before_user
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
     SYSTEM,
     USER,
     Arrangement,
-    Omissions,
     Seam,
     left_out,
     request_members,
-    system_before_user,
 )
 from context_windows.messages import shapes
 from context_windows.messages.media import UNKNOWN_TYPE, Media, parse_media
@@ -113,7 +112,7 @@ def _with_users_before_calls(
         if is_behind_text and is_model and _has_call(message["parts"]):
             text = {"type": "text", "text": OPENING_TEXT}
             settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
-            omitted.add_message(origin, f"{OPENING_TEXT} added before it")
+            omitted.add_message(origin, "placeholder_added", f"{OPENING_TEXT} added before it")
         settled.append(message)
         is_behind_text = is_model and not _has_call(message["parts"][-1:])
     seam.of_dialect = is_behind_text
@@ -201,21 +200,24 @@ def _own(
             continue  # blank text
         made = _own_part(piece, rules)
         if isinstance(made, str):
-            omitted.add(piece, made)
+            omitted.add_dropped(piece, made)
             lost.append(piece)
         else:
             if found := _files_to_move(made, piece, omitted):
                 made = {**made, "output": split_media(made["output"]).rest}
                 files[id(made)] = found
-                omitted.add(piece, "media of a result sent in a user's message")
+                omitted.add(piece, "moved", "media of a result sent in a user's message")
             parts.append(made)
             if not found and made is not part and made != part:
                 omitted.add_message(
-                    message, "a part changed so that the model takes it", piece.position
+                    message,
+                    "converted",
+                    "a part changed so that the model takes it",
+                    piece.position,
                 )
     if rules.calls_follow_user and len(joined := _with_calls_in_steps(parts)) < len(parts):
         parts = joined
-        omitted.add_message(message, "steps joined")
+        omitted.add_message(message, "joined", "steps joined")
     if all(part_kind(part) == UNSEEN for part in parts):
         if speaker != USER:
             return []
@@ -359,17 +361,17 @@ def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict
     for piece in pieces:
         made = _part(piece, speaker)
         if made is None:
-            omitted.add(piece, f"UI messages cannot hold {piece.part['type']}")
+            omitted.add_dropped(piece, f"UI messages cannot hold {piece.part['type']}")
         else:
             parts.append(made)
         for result in piece.results:
             media = text_and_media(result)[1]
             if media:
-                omitted.add(result, "media of a result sent in a user's message")
+                omitted.add(result, "moved", "media of a result sent in a user's message")
                 sent = (each.media for each in media if each.media)
                 behind += [made for each in sent if (made := _file(each))]
     while parts and parts[-1]["type"] == "reasoning":
-        omitted.add(pieces[-1], "reasoning whose answer is left out")
+        omitted.add(pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
         parts.pop()
     if not parts and speaker == USER:
         parts = [{"type": "text", "text": left_out(pieces)}]
@@ -400,7 +402,7 @@ def _number_ids(
         if count > 1 and given:
             message["id"] = f"{given}-{count}"
             if origin.get("id") == given:
-                omitted.add_message(origin, "sent as several messages")
+                omitted.add_message(origin, "moved", "sent as several messages")
 
 
 def _part(piece: Piece, speaker: str) -> Part | None:

@@ -9,20 +9,19 @@ from typing import Any
 from context_windows.formats.acceptance import BETWEEN, ModelRules
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.dialects.ai_sdk import provider_metadata
-from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.dialects.anthropic import input_object, system_before_user
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
     CrossesSeam,
-    Omissions,
     Turn,
     has_foreign_media,
     left_out,
     request_members,
     sole_original,
-    system_before_user,
 )
 from context_windows.messages.media import UNKNOWN_TYPE, Media
 from context_windows.messages.outputs import contents, text_and_media
@@ -47,7 +46,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     for turn in arranged.turns:
         content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
         while content and content[-1]["type"] == "reasoning":
-            omitted.add(turn.pieces[-1], "reasoning whose answer is left out")
+            omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
             content.pop()
         if not content and turn.speaker == USER:
             content = [{"type": "text", "text": left_out(turn.pieces)}]
@@ -87,7 +86,7 @@ def _message(
         return {"role": role, "content": content, **members}
     for piece in pieces:
         if piece.kind != TEXT:
-            omitted.add(piece, "a system message holds text only")
+            omitted.add_dropped(piece, "a system message holds text only")
     text = "\n\n".join(piece.text for piece in pieces if piece.kind == TEXT)
     return {"role": role, "content": text, **members}
 
@@ -108,7 +107,7 @@ def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
         return [part if _is_own_media(part, media) else _with_options(_file(media), piece)]
     if part["type"] in _OWN_PARTS and not piece.is_refused:
         return [part]
-    omitted.add(piece, f"model messages cannot hold {part['type']} of this kind")
+    omitted.add_dropped(piece, f"model messages cannot hold {part['type']} of this kind")
     return []
 
 
@@ -139,9 +138,11 @@ def _call(call: Piece, omitted: Omissions) -> list[Part]:
     if call.original is not None:
         made = {name: call.part[name] for name in call.part if name not in _CALL_MEMBERS} | made
         if made != call.part | {"toolCallId": call.call_id, "toolName": call.name}:
-            omitted.add(call, "a call changed so that the model takes it")
+            omitted.add(call, "converted", "a call changed so that the model takes it")
     if call.results and call.approvals:
-        omitted.add_message(call.message, "an approval left out: its call has ended", call.position)
+        omitted.add_message(
+            call.message, "field_dropped", "an approval left out: its call has ended", call.position
+        )
     if not call.results:
         return [made, *(part for part in call.approvals if "toolCallId" in part)]
     return (
@@ -180,7 +181,7 @@ def _answers(
                 behind += [
                     _file(each.media) for each in media if each.media and each.media.data_url
                 ]
-                omitted.add(result, "media of a result sent in a user's message")
+                omitted.add(result, "moved", "media of a result sent in a user's message")
             messages[-1][2].append(made)
     waiting = (call for call in turn.calls if not call.results)
     if approvals := [
@@ -210,7 +211,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
     if is_typed and omitted.is_as_it_came(result) and not has_foreign_media(result, _is_output):
         return own
     if own | made != own:
-        omitted.add(result, "an output rewritten so that the model takes it")
+        omitted.add(result, "converted", "an output rewritten so that the model takes it")
     return own | made
 
 

@@ -11,13 +11,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_windows.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
+from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.turns import (
+    ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
     CrossesSeam,
     Marked,
-    Omissions,
     Seam,
     Turn,
     count_controls,
@@ -25,7 +26,6 @@ from context_windows.formats.turns import (
     left_out,
     request_members,
     sole_original,
-    system_before_user,
 )
 from context_windows.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
 from context_windows.messages.outputs import contents
@@ -177,7 +177,9 @@ def _unmark(blocks: list[Part], position: int, pieces: list[Piece], omitted: Omi
     blocks[position] = _unmarked(blocks[position])
     marked = [each.message for each in pieces if count_controls(each.part)]
     for message in marked or [{"seq": None}]:
-        omitted.add_message(message, f"cache_control beyond {CACHE_MARKS_MAX}")
+        omitted.add_message(
+            message, "cache_mark_changed", f"cache_control beyond {CACHE_MARKS_MAX}"
+        )
 
 
 def _unmarked(block: Any) -> Any:
@@ -192,7 +194,7 @@ def _blocks(
     pieces: list[Piece], speaker: str, omitted: Omissions, halves: Collection[str] = ()
 ) -> list[Part]:
     while pieces and pieces[-1].kind == REASONING:
-        omitted.add(pieces[-1], "thinking that led to nothing")
+        omitted.add(pieces[-1], "reasoning_dropped", "thinking that led to nothing")
         pieces = pieces[:-1]
     blocks: list[Part] = []
     calls: list[Piece] = []  # calls come last, or after what follows them the results seem missing
@@ -201,7 +203,7 @@ def _blocks(
         if not isinstance(block, str) and halves and _run_id(piece) in halves:
             block = "half of a call that Anthropic made itself"
         if isinstance(block, str):
-            omitted.add(piece, block)
+            omitted.add_dropped(piece, block)
         elif piece.kind == CALL and piece.original is None:
             calls.append(piece)
         else:
@@ -209,7 +211,9 @@ def _blocks(
                 blocks += map(_tool_use, calls)
                 calls = []
             elif calls:
-                omitted.add_message(piece.message, "moved before the calls", piece.position)
+                omitted.add_message(
+                    piece.message, "moved", "moved before the calls", piece.position
+                )
             blocks.append(block)
     return [*blocks, *map(_tool_use, calls)] if calls else blocks
 
@@ -324,6 +328,31 @@ def input_object(value: Any) -> dict[str, Any]:
     return {} if value is None else {"input": value}
 
 
+def system_before_user(
+    messages: list[dict[str, Any]], systems: Sequence[Message], seam: Seam, omitted: Omissions
+) -> list[dict[str, Any]]:
+    """Messages where system text must have an answer behind it, or nothing: the text is a user's if
+    the answer was left out. `systems` are the stored messages of those with the role `system`."""
+    # The app goes on with a user's message if the answer that was left out is the last message.
+    user_goes_on = seam.ends_with == ASSISTANT
+    roles = [message["role"] for message in messages] + [USER if user_goes_on else ""]
+    if seam.role == SYSTEM and roles[0] == USER:
+        raise CrossesSeam
+    if user_goes_on and roles[-2:] == [SYSTEM, USER]:
+        seam.is_firm = False
+    stored = iter(systems)
+    has_begun = bool(seam.role)
+    settled = []
+    for message, after in zip(messages, roles[1:], strict=True):
+        origin = next(stored) if message["role"] == SYSTEM else None
+        if has_begun and origin is not None and after == USER:
+            message = {**message, "role": USER}
+            omitted.add_message(origin, "role_changed", AS_USER)
+        has_begun = has_begun or message["role"] != SYSTEM
+        settled.append(message)
+    return settled
+
+
 def thinking_block(piece: Piece) -> Part | None:
     """The block of reasoning, None unless it has Anthropic's signature."""
     signature = piece.signature
@@ -345,7 +374,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
         if not is_own and not omitted.has(result) and not is_foreign:
             return {**(_known(part) or part), "tool_use_id": result.call_id}
     if is_own:
-        omitted.add(result, "a result rewritten so that Claude takes it")
+        omitted.add(result, "converted", "a result rewritten so that Claude takes it")
     value = contents(result)
     block: Part = {"type": "tool_result", "tool_use_id": result.call_id, "content": value}
     if not isinstance(value, str):

@@ -14,6 +14,7 @@ from typing import Any
 
 from context_windows.formats.acceptance import CACHE_MARKS_MAX, ModelRules
 from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,
@@ -22,7 +23,6 @@ from context_windows.formats.turns import (
     Arrangement,
     CrossesSeam,
     Marked,
-    Omissions,
     Turn,
     has_foreign_media,
     left_out,
@@ -305,19 +305,23 @@ class _Writer:
         blocks: list[tuple[Part, Piece]] = []
         for piece in pieces:
             block = self._block(piece, speaker)
-            if isinstance(block, str):
-                self._omitted.add(piece, block)
-            else:
+            if not isinstance(block, str):
                 blocks.append((block, piece))
+            elif "cachePoint" in piece.part:
+                self._omitted.add(piece, "cache_mark_changed", block)
+            else:
+                self._omitted.add_dropped(piece, block)
         while blocks and blocks[-1][1].kind == REASONING and not self._rules.is_history:
-            self._omitted.add(blocks.pop()[1], "reasoning that led to nothing")
+            self._omitted.add(blocks.pop()[1], "reasoning_dropped", "reasoning that led to nothing")
         # Calls come last, or after what follows them the results seem missing.
         if not any(piece.kind == REASONING or _is_own(piece) for _, piece in blocks[1:]):
             blocks.sort(key=lambda each: each[1].kind == CALL)
         kinds = {kind for block, _ in blocks for kind in block}
         if "document" in kinds and "text" not in kinds:
             blocks.insert(0, ({"text": DOCUMENT_TEXT}, blocks[0][1]))
-            self._omitted.add_message(blocks[0][1].message, "a text added: a document needs one")
+            self._omitted.add_message(
+                blocks[0][1].message, "placeholder_added", "a text added: a document needs one"
+            )
         return blocks
 
     def _say(self, speaker: str, blocks: list[tuple[Part, Piece]]) -> None:
@@ -330,13 +334,15 @@ class _Writer:
             self._last = pieces[-1:]
         if len(self.messages) > count + 1:
             self._omitted.add_message(
-                blocks[0][1].message, "an answer to the results added before it"
+                blocks[0][1].message,
+                "placeholder_added",
+                "an answer to the results added before it",
             )
         for block, piece in blocks:
             if "cachePoint" not in block:
                 content.append(block)
             elif not content or "cachePoint" in content[-1]:
-                self._omitted.add(piece, "a cache point behind nothing")
+                self._omitted.add(piece, "cache_mark_changed", "a cache point behind nothing")
             else:
                 self._add_cache_point(content, block, piece)
 
@@ -369,7 +375,9 @@ class _Writer:
 
     def _unmark(self, content: list[Part], point: Part, piece: Piece) -> None:
         content[:] = [each for each in content if each is not point]
-        self._omitted.add(piece, f"Bedrock takes {CACHE_MARKS_MAX} cache points")
+        self._omitted.add(
+            piece, "cache_mark_changed", f"Bedrock takes {CACHE_MARKS_MAX} cache points"
+        )
 
     def _block(self, piece: Piece, speaker: str) -> Part | str:
         """The block of a piece, or why there is none."""
@@ -407,7 +415,7 @@ class _Writer:
             name = f"{base} ({self._names[base] + earlier.count(base)})"
         self._names[name] += 1
         if name != given and _is_own(piece):
-            self._omitted.add(piece, "a document's name that Bedrock refuses is changed")
+            self._omitted.add(piece, "renamed", "a document's name that Bedrock refuses is changed")
         return {"document": {**block["document"], "name": name}}
 
     def _reasoning(self, piece: Piece) -> Part | str:
@@ -441,7 +449,7 @@ class _Writer:
         value = result.value
         is_foreign = has_foreign_media(result, lambda item: item.get("type") != "text")
         if _is_own(result) and is_foreign:
-            self._omitted.add(result, "media of a result sent in blocks of its own")
+            self._omitted.add(result, "converted", "media of a result sent in blocks of its own")
         elif _is_own(result) and isinstance(value, list):
             blocks = [self._named(block, result) for block in _content_again(value)]
             if said := [block for block in blocks if str(block.get("text", "-")).strip()]:

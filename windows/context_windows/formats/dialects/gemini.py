@@ -14,13 +14,13 @@ import msgspec
 
 from context_windows.formats.acceptance import ANYWHERE, ModelRules
 from context_windows.formats.dialects.anthropic import input_object
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
     CrossesSeam,
-    Omissions,
     Turn,
     left_out,
     request_members,
@@ -228,7 +228,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
                 raise CrossesSeam
             for piece in turn.pieces:
                 if piece.kind != TEXT:
-                    omitted.add(piece, "Gemini's system instruction holds text only")
+                    omitted.add_dropped(piece, "Gemini's system instruction holds text only")
                 else:
                     system.append(_own_part(piece, rules, omitted) or {"text": piece.text})
         elif turn.speaker == ASSISTANT:
@@ -290,7 +290,9 @@ def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_C
     sent = [part for part in parts if _member(part, "functionCall")]
     if sent and rules.signed_calls and not _member(sent[0], "thoughtSignature"):
         sent[0]["thoughtSignature"] = SKIPPED_SIGNATURE
-        omitted.add_message(calls[0].message, "a stand-in signature added", calls[0].position)
+        omitted.add_message(
+            calls[0].message, "placeholder_added", "a stand-in signature added", calls[0].position
+        )
     if turn.pieces:
         _say(contents, _Content(MODEL, list(turn.pieces), parts), rules)
     if not calls:
@@ -306,7 +308,7 @@ def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_C
             behind += media
     if any(map(is_not, responses.pieces, turn.results)):
         for result in responses.pieces:
-            omitted.add_message(result.message, "sent in the order of the calls")
+            omitted.add_message(result.message, "moved", "sent in the order of the calls")
     if responses.parts:
         contents.append(responses)
     if behind and all(call.results for call in calls):
@@ -326,7 +328,9 @@ def _parts(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> list[P
             continue
         part = _sent(piece, rules)
         if part is None:
-            omitted.add(piece, f"Gemini's contents cannot hold {piece.part['type']} of this kind")
+            omitted.add_dropped(
+                piece, f"Gemini's contents cannot hold {piece.part['type']} of this kind"
+            )
             continue
         if piece.signature and piece.signature.provider == "google":
             part["thoughtSignature"] = piece.signature.value
@@ -351,7 +355,7 @@ def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | Non
         if piece.by_other_model and not rules.named_calls:
             del call["id"]
             piece.call_id = piece.name
-            omitted.add_message(piece.message, "call id left out", piece.position)
+            omitted.add_message(piece.message, "field_dropped", "call id left out", piece.position)
     elif piece.kind == CALL:
         piece.call_id = piece.name  # so a call that waits is known by its name
     return part
@@ -397,15 +401,17 @@ def _response(
             if has_id and "id" in answer:
                 answer["id"] = result.call_id
             elif not has_id and answer.pop("id", None):
-                omitted.add_message(result.message, "call id left out", result.position)
+                omitted.add_message(
+                    result.message, "field_dropped", "call id left out", result.position
+                )
             return own, []
     value = result.value
     text, pieces = text_and_media(result)
     media = _parts(pieces, rules, omitted)
     if media:
-        omitted.add(result, "media of a result sent in a user's message")
+        omitted.add(result, "moved", "media of a result sent in a user's message")
     elif own is not None:
-        omitted.add(result, "an output sent in an object")
+        omitted.add(result, "converted", "an output sent in an object")
     if not isinstance(value, dict) or not value or pieces:
         value = {"error" if result.is_error else "output": text}
     answer = {"name": result.name, "response": value}

@@ -9,12 +9,12 @@ from typing import Any
 from context_windows.formats.acceptance import ModelRules
 from context_windows.formats.dialects.anthropic import thinking_block
 from context_windows.formats.dialects.responses import reasoning_item
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
-    Omissions,
     Turn,
     left_out,
     message_members,
@@ -236,7 +236,7 @@ def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     if turn.speaker == ASSISTANT:
         data |= _calls([(call.call_id, call.name, call.value) for call in turn.calls])
     if original and turn.calls:
-        omitted.add_message(turn.message, "calls sent in tool_calls only")
+        omitted.add_message(turn.message, "converted", "calls sent in tool_calls only")
     return data
 
 
@@ -250,11 +250,11 @@ def _block(piece: Piece, omitted: Omissions) -> Part | None:
         return None
     if piece.kind == REASONING:
         if (made := _thinking(piece)) is None:
-            omitted.add(piece, "reasoning that the model does not take")
+            omitted.add(piece, "reasoning_dropped", "reasoning that the model does not take")
         return made
     if piece.media:
         return _media(piece.media)
-    omitted.add(piece, f"LangChain's messages cannot hold {part['type']} of this kind")
+    omitted.add_dropped(piece, f"LangChain's messages cannot hold {part['type']} of this kind")
     return None
 
 
@@ -281,7 +281,7 @@ def _result(result: Piece, omitted: Omissions) -> dict[str, Any]:
     if own and omitted.is_as_it_came(result) and isinstance(own.get("content"), (str, list)):
         value = own["content"]
     elif own:
-        omitted.add(result, "an output rewritten so that the model takes it")
+        omitted.add(result, "converted", "an output rewritten so that the model takes it")
     status = "error" if result.is_error else "success"
     data = own or {"name": result.name, "status": status}
     return {

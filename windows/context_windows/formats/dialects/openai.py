@@ -12,14 +12,13 @@ from typing import Any
 
 from context_windows.formats.acceptance import MISTRAL_MODELS, ModelRules
 from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
+from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     RESPONSE_MEMBERS,
-    SIGNATURE_LOST,
     SYSTEM,
     USER,
     Arrangement,
-    Omissions,
     Turn,
     left_out,
     request_members,
@@ -270,7 +269,7 @@ def _said(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] |
         if rules.is_openai:
             role = "developer"
         else:
-            omitted.add_message(turn.message, "sent as a system message")
+            omitted.add_message(turn.message, "role_changed", "sent as a system message")
     members = _own_members(pieces, rules, omitted)
     is_list = _stays_a_list(pieces, rules, omitted)
     if len(pieces) == 1 and pieces[0].kind == TEXT and not is_list:
@@ -288,7 +287,7 @@ def _stays_a_list(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions
     if not isinstance(content, list):
         return False
     if rules.alternates and content and all(part.keys() == {"type", "text"} for part in content):
-        omitted.add_message(pieces[0].message, "a list of text sent as a string")
+        omitted.add_message(pieces[0].message, "converted", "a list of text sent as a string")
         return False
     return True
 
@@ -307,10 +306,14 @@ def _own_members(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions)
                 if name in piece.original and _has_value(piece.original[name])
             ]
             if lost:
-                omitted.add_message(piece.message, f"fields of answers only: {', '.join(lost)}")
+                omitted.add_message(
+                    piece.message, "field_dropped", f"fields of answers only: {', '.join(lost)}"
+                )
         if "name" in members and piece.kind != RESULT and rules.model.startswith(MISTRAL_MODELS):
             del members["name"]
-            omitted.add_message(piece.message, "the model takes no name of a speaker")
+            omitted.add_message(
+                piece.message, "field_dropped", "the model takes no name of a speaker"
+            )
     return members
 
 
@@ -328,7 +331,7 @@ def _has_value(value: Any) -> bool:
 def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Part | None:
     is_refused = piece.media and piece.part["type"] == "file" and not rules.files
     if isinstance(piece.part.get("input_audio"), str) and not _may_be_mistral(rules):
-        omitted.add(piece, "sound in Mistral's shape sent in OpenAI's")
+        omitted.add(piece, "converted", "sound in Mistral's shape sent in OpenAI's")
     if omitted.is_as_it_came(piece) and not is_refused:
         return _own_part(piece.part)
     if piece.kind in (TEXT, REASONING):
@@ -338,7 +341,7 @@ def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Par
         return {"type": "document_url", "document_url": piece.media.data_url, **named}
     made = _media_part(piece) if role == USER else None
     if made is None:
-        omitted.add(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")
+        omitted.add_dropped(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")
     return made
 
 
@@ -416,10 +419,10 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
         elif piece.kind == REASONING:
             reasoning.append(piece)
         else:
-            omitted.add(piece, "a model's message of OpenAI's holds text and calls only")
+            omitted.add_dropped(piece, "a model's message of OpenAI's holds text and calls only")
     if not said and not calls and not (reasoning and rules.is_history):
         for piece in reasoning:
-            omitted.add(piece, "reasoning that led to nothing")
+            omitted.add(piece, "reasoning_dropped", "reasoning that led to nothing")
         return None
     message: dict[str, Any] = {"role": ASSISTANT, "content": None}
     if said and is_list:
@@ -462,16 +465,18 @@ def _reasoning_members(
     text = "\n\n".join(piece.text for piece in reasoning)
     for piece in reasoning:
         if not rules.reasoning_field or not text:
-            omitted.add(piece, "reasoning that the model does not take")
+            omitted.add(piece, "reasoning_dropped", "reasoning that the model does not take")
         elif piece.signature or piece.is_refused or "reasoning_details" in piece.part:
-            omitted.add(piece, "reasoning sent without its signature")
+            omitted.add(piece, "field_dropped", "reasoning sent without its signature")
         elif piece.original is not None and own.keys() != {rules.reasoning_field}:
-            omitted.add(piece, f"reasoning sent as {rules.reasoning_field}")
+            omitted.add(piece, "converted", f"reasoning sent as {rules.reasoning_field}")
     if not rules.reasoning_field:
         return {}
     if not text and rules.reasoned_calls and any(piece.kind == CALL for piece in pieces):
         # A call without it is refused (DeepSeek, Kimi), also if another model made the call.
-        omitted.add_message(pieces[-1].message, f"a blank {rules.reasoning_field} added")
+        omitted.add_message(
+            pieces[-1].message, "placeholder_added", f"a blank {rules.reasoning_field} added"
+        )
         text = " "
     return {rules.reasoning_field: text} if text else {}
 
@@ -491,7 +496,9 @@ def _details(details: Any, piece: Piece, omitted: Omissions) -> Any:
         for each in details
     ]
     if mended != details:
-        omitted.add_message(piece.message, "repetitions of a stream helper removed", piece.position)
+        omitted.add_message(
+            piece.message, "converted", "repetitions of a stream helper removed", piece.position
+        )
     return mended
 
 
@@ -509,17 +516,19 @@ def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, 
     ):
         # It is from the stream. Some other providers also have it in their requests.
         if own.pop("index", None) is not None and not rules.is_openai:
-            omitted.add_message(call.message, "the index of calls left out")
+            omitted.add_message(call.message, "field_dropped", "the index of calls left out")
         function = own.get("function")
         if isinstance(function, dict) and not isinstance(function.get("arguments"), str):
-            omitted.add_message(call.message, "arguments sent as a string of JSON", call.position)
+            omitted.add_message(
+                call.message, "converted", "arguments sent as a string of JSON", call.position
+            )
             own["function"] = {**function, "arguments": arguments_text(call.value)}
         return own
     if rules.is_openai and is_custom and isinstance(call.value, str):
         target = {"name": call.name, "input": call.value}
         return {"id": call.call_id, "type": "custom", "custom": target}
     if is_custom:
-        omitted.add(call, "a custom call sent as that of a function")
+        omitted.add(call, "converted", "a custom call sent as that of a function")
     value = {"input": call.value} if is_custom else call.value
     target = {"name": call.name, "arguments": arguments_text(value)}
     return {"id": call.call_id, "type": "function", "function": target}
@@ -535,10 +544,12 @@ def _signature_member(
     value = call.signature.value if call.signature and call.signature.provider == "google" else ""
     if value and not rules.model.startswith("gemini"):
         if not rules.is_history:
-            omitted.add_message(call.message, SIGNATURE_LOST, call.position)
+            omitted.add_message(call.message, "field_dropped", SIGNATURE_LOST, call.position)
         return {}
     if not value and is_first and rules.signed_calls:
-        omitted.add_message(call.message, "a stand-in signature added", call.position)
+        omitted.add_message(
+            call.message, "placeholder_added", "a stand-in signature added", call.position
+        )
         value = SKIPPED_SIGNATURE
     return {"extra_content": {"google": {"thought_signature": value}}} if value else {}
 
@@ -568,7 +579,7 @@ def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str
             results = turn.results
         else:
             for result in results:
-                omitted.add_message(result.message, "sent in the order of the calls")
+                omitted.add_message(result.message, "moved", "sent in the order of the calls")
     messages: list[dict[str, Any]] = []
     behind: list[Part] = []
     for result in results:
@@ -576,7 +587,7 @@ def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str
         message: dict[str, Any] = {"role": "tool", "tool_call_id": result.call_id, "content": text}
         original = result.original or {}
         if original.get("role") == "function":
-            omitted.add_message(result.message, "sent as a tool message")
+            omitted.add_message(result.message, "role_changed", "sent as a tool message")
         elif original:
             message |= _own_members([result], rules, omitted)
             is_own = not media and original.get("content") and not omitted.has(result)
@@ -586,9 +597,13 @@ def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str
         for piece in media:
             made = _media_part(piece)
             if made is None:
-                omitted.add(result, f"OpenAI takes no {piece.part['type']} of this kind")
+                omitted.add(
+                    result,
+                    "media_unsupported",
+                    f"OpenAI takes no {piece.part['type']} of this kind",
+                )
             else:
-                omitted.add(result, "media of a result sent in a user's message")
+                omitted.add(result, "moved", "media of a result sent in a user's message")
                 behind.append(made)
     if behind and all(call.results for call in calls):
         text_part = {"type": "text", "text": MEDIA_TEXT}

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 from context_windows.formats.acceptance import ModelRules
 from context_windows.formats.dialects.openai import arguments_style, arguments_text, arguments_value
+from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
     Arrangement,
-    Omissions,
     Seam,
     Turn,
     has_foreign_media,
@@ -233,7 +233,7 @@ def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
         return own
     if piece.kind == TEXT:
         if piece.original is not None and "transcript" in piece.part:
-            omitted.add(piece, "sound sent as its transcript")
+            omitted.add(piece, "converted", "sound sent as its transcript")
         return {"type": "input_text", "text": piece.text}
     media = piece.media
     if media and media.kind == "image":
@@ -250,7 +250,7 @@ def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
             "filename": media.name or "file",
             "file_data": media.data_url,
         }
-    omitted.add(piece, f"OpenAI's responses take no {piece.part['type']} of this kind")
+    omitted.add_dropped(piece, f"OpenAI's responses take no {piece.part['type']} of this kind")
     return None
 
 
@@ -320,7 +320,7 @@ class _Answers:
                 else:
                     items += filter(None, (self._item(piece, outputs) for piece in same))
         while items and items[-1].get("type") == "reasoning":
-            self._omitted.add(turn.pieces[-1], "reasoning that led to nothing")
+            self._omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning that led to nothing")
             items.pop()
         if outputs:
             self.end_response()
@@ -336,7 +336,7 @@ class _Answers:
             return self._with_caller(piece, _native_call(piece) if is_native else self._call(piece))
         item = self._reasoning(piece) if piece.kind == REASONING else self._own(piece)
         if isinstance(item, str):
-            self._omitted.add(piece, item)
+            self._omitted.add_dropped(piece, item)
             return None
         return item
 
@@ -353,10 +353,12 @@ class _Answers:
                 return [{**item, "content": blocks}]
         # A message without its id may only have a string as its content.
         if is_list:
-            self._omitted.add_message(pieces[0].message, "a list of text sent as a string")
+            self._omitted.add_message(
+                pieces[0].message, "converted", "a list of text sent as a string"
+            )
         for piece in pieces:
             if piece.kind != TEXT:
-                self._omitted.add(piece, f"a model's text cannot hold {piece.part['type']}")
+                self._omitted.add_dropped(piece, f"a model's text cannot hold {piece.part['type']}")
         text = "\n\n".join(piece.text for piece in pieces if piece.kind == TEXT)
         rest = {name: item[name] for name in item if name not in ("id", "status")}
         return [{**rest, "content": text}] if any(piece.kind == TEXT for piece in pieces) else []
@@ -366,7 +368,9 @@ class _Answers:
         if call.original is None:
             return made
         if call.original.get("type") != made["type"]:
-            self._omitted.add(call, "a call of OpenAI's own tool sent as that of a function")
+            self._omitted.add(
+                call, "converted", "a call of OpenAI's own tool sent as that of a function"
+            )
             return made
         own = self._with_id(call, _request_item(call.original))
         if self._omitted.has(call):
@@ -378,7 +382,9 @@ class _Answers:
         if "id" in item and (
             self._lost_reasoning or (piece.by_other_model and not self._has_reasoning)
         ):
-            self._omitted.add_message(piece.message, "id left out: its reasoning may be missing")
+            self._omitted.add_message(
+                piece.message, "field_dropped", "id left out: its reasoning may be missing"
+            )
             return {name: value for name, value in item.items() if name != "id"}
         return item
 
@@ -387,7 +393,9 @@ class _Answers:
         caller = object_or_empty(item.get("caller"))
         if caller.get("type") != PROGRAM or self._is_sent(caller.get("caller_id")):
             return item
-        self._omitted.add_message(piece.message, "caller left out: its program is not sent")
+        self._omitted.add_message(
+            piece.message, "field_dropped", "caller left out: its program is not sent"
+        )
         return {name: value for name, value in item.items() if name not in ("caller", "id")}
 
     def _reasoning(self, piece: Piece) -> dict[str, Any] | str:
@@ -509,7 +517,7 @@ def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> 
             ]
         return {**own, "call_id": result.call_id}
     if original:
-        omitted.add(result, "an output rewritten as that of a function")
+        omitted.add(result, "converted", "an output rewritten as that of a function")
     value: Any = contents(result)
     if not isinstance(value, str):
         value = [made for piece in value if (made := _input_block(piece, omitted))]
