@@ -13,7 +13,9 @@ nevertheless, the nodes refuse the older one.
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
+from math import inf
 
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.resources.spec import Object
@@ -40,6 +42,9 @@ class Lease:
         self._holder, self._clock = holder, clock
         self._seen: tuple[Object, float] = ({}, 0.0)
         """The last seen state of another holder's Lease, and when it was first seen."""
+        self._deadline = -inf
+        """`HOLD_S` after the start of the last successful renewal: another operator may have seen
+        the write long before its response arrived."""
 
     async def acquire(self) -> None:
         """Return when this operator holds the Lease."""
@@ -55,13 +60,12 @@ class Lease:
         )
 
     async def hold(self) -> None:
-        """Renew the Lease. Returns when it is lost."""
-        renewed_at = self._clock()
-        while self._clock() < renewed_at + HOLD_S:
-            await asyncio.sleep(TRY_S)
-            began = self._clock()
-            if await self._renew():
-                renewed_at = began
+        """Renew the Lease. Returns when it is lost, even while a renewal hangs."""
+        with suppress(TimeoutError):
+            while (left_s := self._deadline - self._clock()) > 0:
+                async with asyncio.timeout(left_s):
+                    await asyncio.sleep(TRY_S)
+                    await self._renew()
         logger.error(
             "Lease %s/%s is lost", self._namespace, self._name, extra={"event": "lease_lost"}
         )
@@ -79,14 +83,17 @@ class Lease:
 
     async def _renew(self) -> bool:
         """Take or renew the Lease, if possible."""
+        began = self._clock()
         try:
             async with asyncio.timeout(HOLD_S / 2):
                 found = await self._kube.get("Lease", self._namespace, self._name)
                 if found is None:
-                    return await self._kube.create(self._body(self._holder))
-                if not self._may_take(found["spec"]):
+                    if not await self._kube.create(self._body(self._holder)):
+                        return False
+                elif self._may_take(found["spec"]):
+                    await self._write(found, self._holder)
+                else:
                     return False
-                await self._write(found, self._holder)
         except (KubeError, TimeoutError) as problem:
             # 409: another operator was faster.
             logger.info(
@@ -95,6 +102,7 @@ class Lease:
                 extra={"event": "lease_not_renewed"},
             )
             return False
+        self._deadline = began + HOLD_S
         return True
 
     def _may_take(self, spec: Object) -> bool:

@@ -2,13 +2,17 @@
 
 import asyncio
 import itertools
+from typing import Any
 
 import pytest
 
 from context_operator import lease as module
-from context_operator.lease import Lease
+from context_operator.kube_client import KubeClient
+from context_operator.lease import TRY_S, Lease
+from context_operator.resources.spec import Object
 from support.kubernetes.emulated_kubernetes import ApiError
 from support.kubernetes.operator_runner import Operator, Run
+from support.machine.virtual_time import run_virtually
 
 
 @pytest.fixture(autouse=True)
@@ -69,6 +73,42 @@ def test_a_holder_that_cannot_renew_stops_before_another_may_begin(run: Run) -> 
         assert last[0] - began < module.LEASE_S
 
     run(check)
+
+
+class SlowKube(KubeClient):
+    """Accepts one write after each of these delays, and then hangs."""
+
+    def __init__(self, delays_s: list[float]) -> None:
+        self._delays_s = iter(delays_s)
+        self.written_at = 0.0
+        """When the last accepted write was sent. Another operator may have seen it at once."""
+
+    async def get(self, kind: str, namespace: str, name: str) -> None:
+        return None
+
+    async def create(self, body: Object, **_: Any) -> bool:
+        sent_at = asyncio.get_running_loop().time()
+        await asyncio.sleep(next(self._delays_s, 3600))
+        self.written_at = sent_at
+        return True
+
+
+@pytest.mark.parametrize("delays_s", [[0], [0, 1.7], [3.9], [0, 0, 0, 0, 0, 3]], ids=str)
+def test_a_holder_stops_at_its_deadline_while_a_renewal_hangs(
+    delays_s: list[float], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "TRY_S", TRY_S)
+
+    async def check() -> None:
+        kube, clock = SlowKube(delays_s), asyncio.get_running_loop().time
+        lease = Lease(kube, "ops", "operator", "one", clock)
+        await lease.acquire()
+
+        await lease.hold()
+
+        assert clock() == pytest.approx(kube.written_at + module.HOLD_S)
+
+    run_virtually(check())
 
 
 @pytest.mark.over_http
