@@ -69,8 +69,12 @@ def _check(window: FittedWindow, served: Json, where: str) -> None:
         for seq in range(each["from_seq"], each["to_seq"] + 1)
         if each["state"] != "here"
     }
-    written = {(each["seq"], each["code"]) for each in served.get("omitted", ()) if "code" in each}
-    ours = {(each["seq"], each["code"]) for each in window.omitted if "code" in each}
+    written = {
+        (each["seq"], each["code"])
+        for each in served.get("omitted", ())
+        if (each["code"], each["part"]) not in (("truncated", None), ("blank", None))  # in `states`
+    }
+    ours = {(each["seq"], each["code"]) for each in window.omitted}
     assert ours == states | written, f"other omissions {ours ^ (states | written)}: {where}"
 
 

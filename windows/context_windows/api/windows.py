@@ -76,7 +76,9 @@ def fitted_window(messages: Iterable[Any], settings: Settings, cache: Cache) -> 
             f"The window has {used_tokens:,} tokens, which is above its budget of"
             f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
         )
-    changes = [*given.removed(end), *map(given.with_index, request.omitted)]
+    # `removed` names the shortened messages, in every format.
+    written = [each for each in request.omitted if each["code"] != "truncated"]
+    changes = [*given.removed(end), *map(given.with_index, written)]
     return FittedWindow(
         request._replace(body=body),
         format=settings.format,
