@@ -412,8 +412,22 @@ class FileSync:
     def close(self) -> None: ...
 
 @final
+class TokenTable:
+    """Counts tokens exactly as tiktoken does, in O(n log n) and a tenth of its memory.
+
+    `packed` is as for `tokenizers.unpack`. The first of the `patterns` that matches gives the next
+    piece of a text; with True, the last character of its match is left for the piece after it.
+    Raises `ValueError` if either is invalid. Releases the GIL while it is built.
+    """
+
+    def __init__(self, packed: bytes, patterns: list[tuple[str, bool]]) -> None: ...
+    def count(self, text: str) -> int:
+        """The number of tokens of `text`. Safe from any thread; releases the GIL for a long text.
+        Raises `ValueError` at a character that no pattern matches."""
+
+@final
 class WordCounter:
-    """See `tokens.counting.word_counter`. `len()` counts the known words, up to `words_max`."""
+    """See `vocabularies.word_counter`. `len()` counts the known words, up to `words_max`."""
 
     def __init__(self, count_tokens: Callable[[str], int], words_max: int) -> None: ...
     def count(self, text: str) -> int:

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 BUILD_CRATES = {
     *("aho-corasick", "anyhow", "bitflags", "getset", "heck", "proc-macro2", "protobuf-build"),
     *("protobuf-codegen", "pyo3-build-config", "pyo3-macros", "pyo3-macros-backend", "quote"),
-    *("regex", "regex-automata", "regex-syntax", "rustversion", "serde_derive", "syn"),
+    *("regex", "rustversion", "serde_derive", "syn"),
     *("target-lexicon", "thiserror-impl", "unicode-ident", "zerocopy-derive"),
     *("pkg-config", "prettyplease", "vcpkg"),
 }

@@ -4,6 +4,7 @@
 mod code_words;
 mod raft;
 mod sqlite;
+mod token_table;
 mod word_counter;
 mod word_index;
 mod word_matches;
@@ -16,6 +17,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     sqlite::register(module)?;
     code_words::register(module)?;
     word_index::register(module)?;
+    module.add_class::<token_table::TokenTable>()?;
     module.add_class::<word_matches::WordMatches>()?;
     module.add_class::<word_counter::WordCounter>()
 }

@@ -1,6 +1,6 @@
 //! Counts the tokens of texts word by word, with a table of known words.
 //!
-//! `tokens.counting.word_counter` says why texts are counted by word, and what a word is.
+//! `context_node.vocabularies.word_counter` says why texts are counted by word, and what a word is.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
