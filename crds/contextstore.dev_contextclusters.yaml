@@ -724,7 +724,7 @@ spec:
                           x-kubernetes-int-or-string: true
                           x-kubernetes-validations:
                             - rule: "type(self) == int ? self >= 268435456 : isQuantity(self) && !quantity(self).isLessThan(quantity('256Mi'))"
-                              message: resources.limits.memory must be at least 256Mi, which a node needs for its code, a vocabulary and its log
+                              message: resources.limits.memory must be at least 256Mi, which a node needs for its code, its vocabularies and its log
                 nodeSelector:
                   description: Labels of the machines that may run the pods.
                   type: object

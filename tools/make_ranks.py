@@ -122,7 +122,7 @@ READERS: dict[str, tuple[str, Callable[[bytes], list[bytes]]]] = {
 
 
 def pack(ranks: Mapping[bytes, int]) -> bytes:
-    """The packed form that `counting.unpack` reads. Raises ValueError if the ranks are not 0, 1,
+    """The packed form that `tokenizers.unpack` reads. Raises ValueError if the ranks are not 0, 1,
     2, … or a token is longer than 255 bytes.
 
     Invariant: `published(unpack(pack(ranks)))` is the published file, byte for byte, so the

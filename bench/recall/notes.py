@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 
 import locomo
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.counting import token_counter
+from context_windows.tokens.tokenizers import token_counter
 from locomo import DataSet, Question
 from recall_windows import Policy, Windows, node
 

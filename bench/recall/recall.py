@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
 import locomo
 import peer_builds
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.counting import token_counter
+from context_windows.tokens.tokenizers import token_counter
 from locomo import DataSet, Question
 from processes import server
 from recall_page import BUDGETS, Figures, write_page

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.counting import short_counter
+from context_windows.tokens.tokenizers import short_counter
 from locomo import Question
 from processes import node_server
 

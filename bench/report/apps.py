@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import asyncpg  # type: ignore[import-untyped]
 
 import contextstore
-from context_windows.tokens.counting import encoding
+from context_windows.tokens.tokenizers import encoding
 from dialogue import Message
 from postgres_table import APPEND, SCHEMA, WINDOW
 from processes import threads_cpu_s

@@ -19,7 +19,7 @@ from typing import Any
 
 import aiohttp
 
-from context_windows.tokens.counting import encoding
+from context_windows.tokens.tokenizers import encoding
 from demo import call, node, progress, say
 
 Message = dict[str, str]

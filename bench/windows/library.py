@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from context_windows import Cache, count, fit
-from context_windows.tokens.counting import encoding
+from context_windows.tokens.tokenizers import encoding
 from peer_builds import install
 from support.formats.datasets import read_conversations, tau_bench
 

@@ -112,16 +112,19 @@ async def test_s1_streams_hold_no_copies_of_their_messages(
     assert peak - before < 64, "the default of in_flight_bytes_max"
 
 
-async def test_s1_a_small_node_serves_all_models_one_after_the_other(tmp_path: Path) -> None:
+async def test_s1_a_small_node_serves_all_models_in_turn(tmp_path: Path) -> None:
     async with measured_node(tmp_path, "256MiB") as node:
         before = node.reset_peak()
-        for model in MODELS if EFFORT == 1 else MODELS[:4]:
+        for model in reversed(MODELS):  # The largest is built when all others are loaded.
             assert (await node.session.put(model, json={"model": model})).status == 201
             await node.append(model, "hello")
-        peak, after = node.mib("VmHWM"), node.mib("VmRSS")
+        after = node.mib("VmRSS")
+        for model in MODELS:  # A large request still finds room.
+            await node.append(model, "word " * 200_000)
+        peak = node.mib("VmHWM")
 
     print(f"vocabularies: from {before} to {after} MiB, at most {peak}")
-    assert peak - before < 128 and peak < 256
+    assert after - before < 100 and peak < 256
 
 
 async def test_s1_an_idle_connection_does_not_hold_its_last_response(tmp_path: Path) -> None:

@@ -13,11 +13,10 @@ from context_node.cli.commands import main
 from context_node.cluster.replication import command_needs
 from context_node.cluster.replication.maintenance.context_cache import context_bytes
 from context_node.service.privacy import message_erasures
-from context_node.state.api.errors import Overloaded, Unavailable
+from context_node.state.api.errors import Unavailable
 from context_node.state.apply import erasures
 from context_node.state.shard.audit import NO_ACTOR
 from context_node.state.shard.commands import EraseMessage, Rules
-from context_windows.tokens.counting import CACHE
 from contextstore import AsyncStore
 from support.api.service_calls import append, history
 from support.nodes.in_process import BY_HAND, served
@@ -155,21 +154,3 @@ async def test_a_fork_during_an_erasure_of_several_entries_has_readable_windows(
 
         window = await one.ask("GET", f"/contexts/{fork}/context?at_version={version + 1}")
         assert "Bye." in str(window)
-
-
-async def test_h8_an_erasure_needs_no_vocabulary(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def refuse(_name: str) -> None:
-        raise Overloaded("The node has no memory for the vocabulary.")
-
-    async with served(tmp_path, shards=1) as one:
-        await one.chat("chat", "My password is swordfish.", "Thanks.", "Bye.", model="gpt-5.2")
-        body = {"covers": [1, 2], "replacement": [{"role": "user", "content": "A summary."}]}
-        await one.ask("POST", "/contexts/chat/compact", body)
-        await one.ask("PUT", "/contexts/chat", {"model": "gpt-4"})
-        with monkeypatch.context() as patch:
-            patch.setattr(CACHE, "load", refuse)
-            await one.ask("DELETE", "/contexts/chat/messages/1")
-
-        assert "Thanks." in str(await one.ask("GET", "/contexts/chat/context"))

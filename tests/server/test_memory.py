@@ -10,14 +10,10 @@ from context_node.base.config.settings import MIB, HttpLimits, Settings
 from context_node.server import memory, options
 from context_node.server.options import (
     UNLIMITED_BYTES,
-    VOCABULARY_BYTES,
     cache_shares,
     memory_limit,
-    vocabulary_bytes_max,
 )
 from context_node.state.api.requests import ReadWindow
-from context_windows.tokens.cache import BUILD_PERCENT
-from context_windows.tokens.vocabularies import VOCABULARIES
 from support.api.service_calls import append
 from support.machine.waiting import until
 from support.nodes.in_process import life, run
@@ -61,18 +57,6 @@ def test_the_setting_sizes_the_caches_and_they_leave_room(limit: int) -> None:
     assert node.maintenance.hot_bytes_max == shares.contexts
     assert node.state_cache_bytes == shares.pages
     assert limit // 10 < sum(shares) < limit - 200 * MIB
-
-
-@pytest.mark.parametrize("limit", [256 * MIB, 512 * MIB, 8192 * MIB])
-def test_each_vocabulary_fits_and_windows_keep_a_share(limit: int) -> None:
-    sizes, bytes_max = (
-        [each.size_bytes for each in VOCABULARIES.values()],
-        vocabulary_bytes_max(limit),
-    )
-
-    assert max(sizes) <= VOCABULARY_BYTES and max(sizes) * BUILD_PERCENT // 100 <= bytes_max
-    loaded_max = bytes_max - min(sizes) * (BUILD_PERCENT - 100) // 100
-    assert loaded_max - VOCABULARY_BYTES < cache_shares(limit).windows
 
 
 def test_a_small_node_shrinks_the_buffers_that_were_left_at_their_defaults() -> None:

@@ -8,14 +8,12 @@ from typing import Any
 
 import pytest
 
-from context_node.server import process
 from context_node.service import preparation
 from context_node.service.windows import rendering
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
 from context_node.service.windows.window_reads import WindowCache
 from context_node.state.api.requests import Append, PutContext, ReadWindow
-from context_windows.tokens.cache import VocabularyCache
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import NodeLife, life, run
@@ -143,28 +141,6 @@ def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> Non
         assert cache.size_bytes <= 100 * 4_000
 
     assert hits > 0.6 * 110 * 20 and cache.counts.evictions
-
-
-def test_a_second_vocabulary_takes_its_memory_from_the_oldest_windows(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def check() -> None:
-        node = await life(tmp_path, shards=1, window_cache_bytes=(18 << 20) + 40_000).start()
-        monkeypatch.setattr(process, "CACHE", vocabularies := VocabularyCache(str))
-        process.limit_vocabularies(node.node)
-        cache = node.node.windows
-        for number in range(100):
-            cache.account(cache.entry(0, f"c{number}", Variant("parts")))
-
-        await vocabularies.load("gemma3")
-        assert cache.counts.evictions == 0
-        await vocabularies.load("claude2")
-
-        assert 0 < cache.size_bytes <= 40_000
-        assert cache.entry(0, "c99", Variant("parts")).size_bytes > 0
-        await node.stop()
-
-    run(check())
 
 
 def test_a_purge_drops_the_windows_on_every_replica_and_a_step_takes_one_hop(

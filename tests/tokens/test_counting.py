@@ -7,16 +7,19 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+import context_node.vocabularies  # noqa: F401  Its counters are compared with tiktoken.
 from context_windows.tokens import (
     THREAD_CHARS_MIN,
     UnknownTokenizer,
     count_outputs,
     count_parts,
     count_text,
+    counting,
     distribute,
     needs_thread,
 )
-from context_windows.tokens.counting import SLICE_CHARS_MAX, encoding
+from context_windows.tokens.counting import SLICE_CHARS_MAX
+from context_windows.tokens.tokenizers import encoding, token_counter
 from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
 
@@ -100,13 +103,13 @@ def test_s1_hostile_text_neither_fails_nor_stalls(
     """S1: tiktoken alone panics at a million blanks in a row, and is slow if it finds no end of a
     word. So it gets only slices, and each character once."""
     lengths: list[int] = []
-    encode = encoding(name).encode_ordinary
+    count = token_counter(name)
 
-    def noted(text: str) -> list[int]:
+    def noted(text: str) -> int:
         lengths.append(len(text))
-        return encode(text)
+        return count(text)
 
-    monkeypatch.setattr(encoding(name), "encode_ordinary", noted)
+    monkeypatch.setattr(counting, "token_counter", lambda _: noted)
     size = 2**20 if name == O200K and piece in ("a", " ", "\n") else 2 * THREAD_CHARS_MIN
     text = (piece * size)[:size] + "x"
 

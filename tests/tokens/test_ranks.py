@@ -8,9 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from context_windows.tokens import UnknownTokenizer, counting
-from context_windows.tokens.cache import VocabularyCache
-from context_windows.tokens.counting import encoding, packed_ranks
+from context_windows.tokens import UnknownTokenizer, is_loaded, tokenizers
+from context_windows.tokens.tokenizers import encoding, packed_ranks
 from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.project_tools import tool
 from support.machine.tokenizers import preload
@@ -24,7 +23,7 @@ OPENAI = ["o200k_base", "cl100k_base"]
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PUBLISHED)
 def test_the_packed_ranks_unpack_to_the_published_file_byte_for_byte(name: str) -> None:
-    published = make_ranks.published(counting.unpack(packed_ranks(name)))
+    published = make_ranks.published(tokenizers.unpack(packed_ranks(name)))
     assert hashlib.sha256(published).hexdigest() == PUBLISHED[name]
 
 
@@ -54,9 +53,11 @@ def test_loading_and_counting_open_no_socket(monkeypatch: pytest.MonkeyPatch) ->
         raise AssertionError("a socket was opened")
 
     monkeypatch.setattr(socket, "socket", refuse)
-    monkeypatch.setattr(counting, "CACHE", VocabularyCache(counting._build))
+    monkeypatch.setattr(tokenizers, "_counters", {})
+    monkeypatch.setattr(tokenizers, "_encodings", {})
+    assert not is_loaded("other-estimate")
     preload("cl100k_base")  # tiktoken would download this one.
-    assert counting.CACHE.loads == 1
+    assert is_loaded("other-estimate")
 
 
 def test_an_encoding_is_built_once() -> None:
@@ -77,9 +78,9 @@ def test_altered_ranks_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_packed_ranks_that_are_cut_short_are_refused() -> None:
     packed = make_ranks.pack({b"a": 0, b"bc": 1})
-    assert counting.unpack(packed) == {b"a": 0, b"bc": 1}
+    assert tokenizers.unpack(packed) == {b"a": 0, b"bc": 1}
     with pytest.raises(ValueError, match="cut short"):
-        counting.unpack(packed[:-1])
+        tokenizers.unpack(packed[:-1])
 
 
 def test_ranks_with_holes_are_not_packed() -> None:
@@ -88,5 +89,7 @@ def test_ranks_with_holes_are_not_packed() -> None:
 
 
 def test_importing_the_package_does_not_load_ranks() -> None:
-    check = "from context_windows.tokens import counting; raise SystemExit(counting.CACHE.loads)"
+    check = (
+        "from context_windows.tokens import *; raise SystemExit(any(map(is_loaded, TOKENIZERS)))"
+    )
     assert subprocess.run([sys.executable, "-c", check], check=False).returncode == 0

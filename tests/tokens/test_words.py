@@ -7,7 +7,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from context_node._native import WordCounter
-from context_windows.tokens.counting import encoding, word_counter
+from context_node.vocabularies import word_counter
+from context_windows.tokens.tokenizers import encoding
 from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
 

@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "node"))
 
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.counting import token_counter
+from context_windows.tokens.tokenizers import token_counter
 from processes import OUR_COMMAND, Server, node_server, server
 from support.formats.datasets import SAMPLE, read_conversations
 from support.machine.environments import Environment

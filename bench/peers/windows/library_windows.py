@@ -33,7 +33,7 @@ from llama_index.core.base.llms.types import (  # type: ignore[import-not-found]
 from llama_index.core.memory import Memory  # type: ignore[import-not-found]
 
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.counting import encoding
+from context_windows.tokens.tokenizers import encoding
 
 Message = dict[str, Any]
 Windows = list[list[int]]

@@ -26,7 +26,6 @@ from context_node.jobs.summaries.runner import Compactors
 from context_node.jobs.summaries.scheduler import DueContexts
 from context_node.server.node import Node
 from context_node.storage.errors import StorageError
-from context_windows.tokens.counting import CACHE
 
 if TYPE_CHECKING:
     from context_node.jobs.archive.archiver import Archiver
@@ -173,8 +172,6 @@ def node_metrics(node: Node) -> Iterator[Metric]:
         "Contexts removed from memory; the next use reads them from disk.",
         maintenance.cache.evicted,
     )
-    yield gauge("vocabulary_bytes", "Memory of the loaded vocabularies.", CACHE.size_bytes)
-    yield counter("vocabulary_loads", "Vocabularies loaded, also again after a drop.", CACHE.loads)
     windows = node.windows.counts
     yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
     yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)

@@ -47,7 +47,6 @@ from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_reads import WindowCache
-from context_node.state.api.errors import Overloaded
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.shard_state import Event
 from context_node.storage.data_directory import DataDirectory
@@ -398,8 +397,7 @@ class Node:
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         if self.cluster is None:
-            with suppress(Overloaded):  # A vocabulary that is too large must not prevent a start.
-                await self.service.policies.reconcile()
+            await self.service.policies.reconcile()
         else:
             self.cluster.take_part()
             self.tasks.spawn(self.service.policies.keep_copying(), "policies")

@@ -34,13 +34,7 @@ UNLIMITED_BYTES = 512 * MIB
 share the machine."""
 
 RESERVED_BYTES = 256 * MIB
-"""Memory that is no cache: the code, one vocabulary, the log and changes that wait for a flush."""
-
-VOCABULARY_BYTES, BUILT_VOCABULARY_BYTES = 72 * MIB, 100 * MIB
-"""The part of it that is for vocabularies: the largest one, and the same while it is built."""
-
-CODE_BYTES = 112 * MIB
-"""The memory of a node without data and without a vocabulary, with room for a few requests."""
+"""Memory that is no cache: the code, all vocabularies, the log and changes that await a flush."""
 
 CACHED_SHARE = 0.8
 """The share of the other memory that caches get. The rest is for requests and fragmentation."""
@@ -141,13 +135,6 @@ def cache_shares(limit_bytes: int) -> CacheShares:
     return CacheShares(
         windows=74 * percent, contexts=15 * percent, pages=7 * percent, archive=4 * percent
     )
-
-
-def vocabulary_bytes_max(limit_bytes: int) -> int:
-    """The memory for vocabularies. Those beyond `VOCABULARY_BYTES` take up to two thirds of the
-    share of rendered windows, so a node with one model loses nothing."""
-    borrowed = cache_shares(limit_bytes).windows * 2 // 3
-    return min(max(VOCABULARY_BYTES + borrowed, BUILT_VOCABULARY_BYTES), limit_bytes - CODE_BYTES)
 
 
 def memory_limit(root: Path = Path("/")) -> int:

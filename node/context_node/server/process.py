@@ -32,7 +32,7 @@ import uvloop
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from context_node import __version__
+from context_node import __version__, vocabularies
 from context_node.base.config.settings import Settings
 from context_node.base.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
@@ -51,18 +51,12 @@ from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
 from context_node.server.metrics import node_registry
 from context_node.server.node import Node, Tasks
-from context_node.server.options import (
-    VOCABULARY_BYTES,
-    memory_limit,
-    node_options,
-    vocabulary_bytes_max,
-)
-from context_node.state.api.errors import Overloaded, Unavailable
+from context_node.server.options import memory_limit, node_options
+from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_windows.formats.acceptance import find_rules
-from context_windows.tokens.counting import CACHE, load
 
 logger = logging.getLogger("contextstore.process")
 
@@ -162,7 +156,6 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         node = Node(options, now_ms=now_ms, random_bytes=os.urandom, on_fatal=shutdown.failed)
     except (TlsError, SecretError) as error:
         raise CannotStart(f"{error}.") from error
-    limit_vocabularies(node)
     secrets = None if node.cluster is None else node.cluster.connections.secrets
     keyring = key_ring(settings, secrets)
     # `is not None`, as an empty key ring is false but its file must be watched too.
@@ -212,8 +205,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
             if node.cluster is not None:
                 # At the first write, loading the vocabulary would slow all other requests, just
                 # when the node has received leaderships. A single node can wait until it is used.
-                with suppress(Overloaded):  # The requests that need it will say so.
-                    await load(options.defaults.tokenizer)
+                await vocabularies.load(options.defaults.tokenizer)
             await start_or_stop(node, shutdown)
         if not shutdown.requested.is_set():
             if node.admin is not None and settings.cluster.rebalance == "auto":
@@ -237,18 +229,6 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
-
-
-def limit_vocabularies(node: Node) -> None:
-    """Give the vocabularies of this process their memory, and take it from the window cache."""
-    loop, options = asyncio.get_running_loop(), node.options
-
-    def resize_windows() -> None:
-        borrowed = max(0, CACHE.size_bytes - VOCABULARY_BYTES)
-        node.windows.resize(options.window_cache_bytes - borrowed)
-
-    bytes_max = vocabulary_bytes_max(options.memory_bytes)
-    CACHE.limit(bytes_max, lambda: loop.call_soon_threadsafe(resize_windows))
 
 
 def build_http_api(

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from context_node import vocabularies
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
 from context_node.cluster.replication.replica import Replica
 from context_node.state.api.errors import ContextNotFound, accepted
@@ -90,8 +91,7 @@ class MessagePreparer:
     ) -> tuple[PreparedMessage, ...]:
         """The messages as prepared messages. `has_key`: whether the request has an idempotency
         key. `strategy` may ask for compressed results, and for the costs in a list. A part that
-        loads one of the deferred `tools` costs its definition. Raises `Overloaded` if the tokenizer
-        does not fit into the memory."""
+        loads one of the deferred `tools` costs its definition."""
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
             deferred = await _count_deferred(tools, tokenizer)
@@ -106,7 +106,7 @@ class MessagePreparer:
         strategy: Strategy,
         deferred: Mapping[str, int],
     ) -> tuple[PreparedMessage, ...]:
-        await tokens.load(tokenizer)
+        await vocabularies.load(tokenizer)
         settings = tokenizer, has_key, model, strategy, deferred
         chars_max = STEP_CHARS_MAX if len(messages) > 1 else tokens.THREAD_CHARS_MIN
         if len(messages) <= STEP_MESSAGES_MAX and not are_long(messages, chars_max):
@@ -140,7 +140,7 @@ class MessagePreparer:
         for item in items:
             message = msgspec.json.decode(item.original)
             work = partial(_recount, item, message, tokenizer, model, keeps_given, deferred)
-            await tokens.load(tokenizer)
+            await vocabularies.load(tokenizer)
             if not tokens.needs_thread(message["parts"]):
                 recounts.append(work())
                 await next_slice()
@@ -179,7 +179,7 @@ async def count_preamble(preamble: Preamble, tokenizer: str) -> Sizes:
     if not preamble:
         return Sizes()
     size = len(preamble.instructions) + len(preamble.tools)
-    await tokens.load(tokenizer)
+    await vocabularies.load(tokenizer)
     if size > tokens.THREAD_CHARS_MIN:
         return await in_thread(preamble_sizes, preamble, tokenizer)
     return preamble_sizes(preamble, tokenizer)
@@ -194,7 +194,7 @@ def tools_in_force(replica: Replica, config: Config, own: bytes) -> bytes:
 async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
     """`deferred_costs`, in a thread if they are many."""
     count = partial(deferred_costs, tools, tokenizer)
-    await tokens.load(tokenizer)
+    await vocabularies.load(tokenizer)
     return await in_thread(count) if len(tools) > tokens.THREAD_CHARS_MIN else count()
 
 

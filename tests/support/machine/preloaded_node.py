@@ -4,7 +4,7 @@ import gc
 
 import context_node.cli.remote.client
 import context_node.server.process  # noqa: F401
-from context_windows.tokens.counting import TOKENIZERS, short_counter
+from context_windows.tokens.tokenizers import TOKENIZERS, short_counter
 
 short_counter(TOKENIZERS[0])
 gc.freeze()

@@ -3,33 +3,39 @@ the rates of the model.
 
     costs = count_parts("o200k_base", [{"type": "text", "text": "Hello, world"}])  # [3]
 
-On an event loop, await `load` first, and count in a worker thread if `needs_thread` returns True.
-Elsewhere a count loads its vocabulary itself, which takes up to a second and 70 MiB.
+The first count with a vocabulary loads it, which takes up to a second and 70 MiB. On an event loop,
+count in a worker thread unless `is_loaded` returns True and `needs_thread` False. A process that
+has smaller or faster counters passes them to `use_counters`.
 """
 
 from context_windows.tokens.counting import (
-    DEFAULT_TOKENIZER,
     THREAD_CHARS_MIN,
-    TOKENIZERS,
     Tally,
-    UnknownTokenizer,
     count_outputs,
     count_part,
     count_parts,
     count_text,
     distribute,
     is_plain_text,
-    load,
     needs_thread,
     with_markup,
 )
 from context_windows.tokens.rates import find_rates
+from context_windows.tokens.tokenizers import (
+    DEFAULT_TOKENIZER,
+    TOKENIZERS,
+    Counters,
+    UnknownTokenizer,
+    is_loaded,
+    use_counters,
+)
 from context_windows.tokens.tools import count_loaded_tool, count_tools
 
 __all__ = [
     "DEFAULT_TOKENIZER",
     "THREAD_CHARS_MIN",
     "TOKENIZERS",
+    "Counters",
     "Tally",
     "UnknownTokenizer",
     "count_loaded_tool",
@@ -40,8 +46,9 @@ __all__ = [
     "count_tools",
     "distribute",
     "find_rates",
+    "is_loaded",
     "is_plain_text",
-    "load",
     "needs_thread",
+    "use_counters",
     "with_markup",
 ]

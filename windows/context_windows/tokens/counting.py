@@ -8,27 +8,21 @@ inside them is no text (see `messages.binary`). The overhead per message is not 
 
 Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
 read as a special token, so `<|endoftext|>` from a user is ordinary text; no text, however hostile,
-takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail; the SHA-256 of the
-ranks is checked at each load.
+takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail.
 
-A count loads its vocabulary if necessary, and raises `Overloaded` if that does not fit (`cache`).
+A count loads its vocabulary if necessary (`tokenizers`).
 """
 
 import codecs
-import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from importlib import resources
 from json import dumps
-from typing import Any, Final, NamedTuple, NoReturn, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
-import tiktoken
-import zstandard
 
-from context_node._native import WordCounter
 from context_windows.messages.binary import may_have_binary, sent_reasoning, separate
 from context_windows.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
 from context_windows.messages.media import DATA_FIELDS, PDF_START
@@ -51,10 +45,10 @@ from context_windows.messages.parts import (
     without_output,
 )
 from context_windows.messages.shapes import Part
-from context_windows.tokens.cache import VocabularyCache
 from context_windows.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
 from context_windows.tokens.rates import Markup, Rates, find_rates
-from context_windows.tokens.vocabularies import ESTIMATES, VOCABULARIES
+from context_windows.tokens.tokenizers import short_counter, token_counter
+from context_windows.tokens.vocabularies import ESTIMATES
 
 SLICE_CHARS_MAX: Final = 8192
 """Maximum length of a text that is counted in one piece. Longer text is counted in slices.
@@ -436,142 +430,3 @@ def _compact_json(value: Any) -> str:
         # A lone surrogate. The HTTP layer refuses them, but counting must not fail either.
         text = dumps(value, ensure_ascii=False, separators=(",", ":"))
         return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-
-
-# --- tokenizers ----------------------------------------------------------------------------------
-
-PACKED_BYTES_MAX = 16 * 2**20
-"""Maximum size of unpacked ranks; o200k_base needs 1.6 MiB, gemma3 2.1."""
-
-WORDS_MAX: Final = 56 * 1024
-"""Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
-instance after random text, is emptied and fills again with the words in use."""
-
-
-class UnknownTokenizer(ValueError):
-    """The package has no such tokenizer. The message lists the available ones."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(f"Unknown tokenizer {name!r}; use one of {', '.join(TOKENIZERS)}.")
-
-
-TOKENIZERS: tuple[str, ...] = (
-    *(name for name in VOCABULARIES if name != "claude2"),
-    *ESTIMATES,
-)
-"""The names of the available tokenizers. The first is the default."""
-
-DEFAULT_TOKENIZER = TOKENIZERS[0]
-
-
-class _Tokenizer(NamedTuple):
-    encoding: tiktoken.Encoding
-    count_short: Callable[[str], int]
-
-
-def _build(name: str) -> _Tokenizer:
-    ranks, vocabulary = unpack(packed_ranks(name)), VOCABULARIES[name]
-    # Unlike `tiktoken.get_encoding`, this leaves no reference in tiktoken's registry.
-    built = tiktoken.Encoding(
-        name, pat_str=vocabulary.pattern, mergeable_ranks=ranks, special_tokens={}
-    )
-    # The encoding has copied the ranks into Rust and keeps this dictionary only for pickling, which
-    # is not used here. Emptying it frees 20 to 40 MiB.
-    ranks.clear()
-
-    def count(text: str) -> int:
-        return len(built.encode_ordinary(text))
-
-    return _Tokenizer(built, word_counter(count) if vocabulary.begins_at_blanks else count)
-
-
-CACHE: Final = VocabularyCache(_build)
-"""The loaded vocabularies of this process."""
-
-_VOCABULARY_OF: Final = {name: name for name in VOCABULARIES} | {
-    name: estimate.vocabulary for name, estimate in ESTIMATES.items()
-}
-
-
-async def load(tokenizer: str) -> None:
-    """Load a tokenizer without blocking the event loop; call this before counting there. Does not
-    pause if it is loaded. Raises UnknownTokenizer and `Overloaded`."""
-    await CACHE.load(_VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer))
-
-
-def encoding(name: str) -> tiktoken.Encoding:
-    """The encoding of a vocabulary. Safe from any thread. Raises as `load`."""
-    return CACHE.get(name if name in VOCABULARIES else _unknown(name)).encoding
-
-
-def short_counter(name: str) -> Callable[[str], int]:
-    """The function that counts short texts for a tokenizer or an estimate. It keeps the vocabulary
-    in memory. Safe from any thread. Raises as `load`."""
-    count = CACHE.get(_VOCABULARY_OF.get(name) or _unknown(name)).count_short
-    if (estimate := ESTIMATES.get(name)) is None:
-        return count
-    return lambda text: estimate.of(text, count(text))
-
-
-def _unknown(name: str) -> NoReturn:
-    raise UnknownTokenizer(name)
-
-
-def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
-    """A function that counts like `count_tokens`, which is tiktoken's own count of a text, but word
-    by word, with a table of known words. Safe from any thread; two threads may both count a new
-    word.
-
-    tiktoken spends most of its time on splitting a text by the encoding's pattern (Unicode classes,
-    a look-ahead), and the rest on tables of several megabytes that are cold between two requests.
-    Most texts consist of words that have occurred before, and their counts can be added up, because
-    the patterns start a new piece
-
-    - at the last of several blanks, if text follows,
-    - after the last line break in white space, if text follows that does not begin with a slash,
-    - at an ASCII mark after an ASCII letter or digit, except an apostrophe.
-
-    A word here is what lies between two such boundaries, so JSON and code have known words too.
-    tiktoken counts the new ones.
-
-    Invariants: the sum is exactly tiktoken's count of the whole text; a table has a fixed size; a
-    text of unknown words costs little more than counting it twice.
-    """
-    return WordCounter(count_tokens, WORDS_MAX).count
-
-
-def token_counter(name: str) -> Callable[[str], int]:
-    """tiktoken's own count of a text. Each call is a use of the vocabulary, so that it is not
-    dropped during a long count, and raises as `load`."""
-    return lambda text: len(encoding(name).encode_ordinary(text))
-
-
-def packed_ranks(name: str) -> bytes:
-    """The packed ranks of one of `VOCABULARIES`. Raises ValueError if they are damaged."""
-    file = resources.files("context_windows.tokens") / "ranks" / f"{name}.zst"
-    packed = zstandard.ZstdDecompressor().decompress(
-        file.read_bytes(), max_output_size=PACKED_BYTES_MAX
-    )
-    if hashlib.sha256(packed).hexdigest() != VOCABULARIES[name].packed_sha256:
-        raise ValueError(
-            f"the ranks of {name} in this installation are damaged; install the package again"
-        )
-    return packed
-
-
-def unpack(packed: bytes) -> dict[bytes, int]:
-    """Token → rank. Raises ValueError if the lengths do not add up.
-
-    Layout: a count `n` (32 bits, little endian), `n` lengths of one byte each, then the bytes of
-    the tokens. The rank of a token is its position. The format is a third smaller than the
-    published text (a line with base64 and a number per token) and loads three times as fast.
-    """
-    count = int.from_bytes(packed[:4], "little")
-    ranks: dict[bytes, int] = {}
-    start = 4 + count
-    for rank, length in enumerate(packed[4 : 4 + count]):
-        ranks[packed[start : start + length]] = rank
-        start += length
-    if start != len(packed) or len(ranks) != count:
-        raise ValueError("packed ranks are cut short or repeat a token")
-    return ranks

@@ -32,7 +32,7 @@ from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem
 from context_node.service.service import Service
-from context_node.state.api.errors import FileNotFound, Overloaded, TooLarge
+from context_node.state.api.errors import FileNotFound, TooLarge
 from context_node.state.api.requests import Append, Delta, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
 from context_windows.errors import ApiError, InvalidRequest, Unprocessable
@@ -52,7 +52,7 @@ from context_windows.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.messages.shapes import FormatError
 from context_windows.preparation.new_messages import NewMessage, check_format
-from context_windows.tokens.counting import FILE_TOKENIZER, count_text_file, load
+from context_windows.tokens.counting import count_text_file
 from context_windows.tokens.media import measure_content
 from context_windows.window.items import SYSTEM_ROLES
 
@@ -278,7 +278,7 @@ class Upload:
         for file in find_files(self.json, limits.batch_bytes_max):
             if file is not None:
                 _check_file(sum(map(len, file.content)), limits)
-                stub = await self._add(file.content, file.beginning, file.spelling)
+                stub = await in_thread(self._stub, file.content, file.beginning, file.spelling)
                 pieces += [data[end : file.start], stub.text.encode()]
                 end = file.end
             await next_slice()
@@ -311,7 +311,7 @@ class Upload:
             except FileNotFound:
                 raise _unknown_file(digest) from None
             beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()
-            stubs[digest] = await self._add(content, beginning, Spelling())
+            stubs[digest] = await in_thread(self._stub, content, beginning, Spelling())
         for member, digest in references:
             put_stub(member, stubs[digest], held[digest].media_type)
         self.json = msgspec.json.encode(body)
@@ -319,13 +319,6 @@ class Upload:
     def with_contents(self, json: bytes) -> bytes:
         """JSON with messages of this upload as a client gets it, although nothing was stored."""
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
-
-    async def _add(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
-        try:
-            return await in_thread(self._stub, pieces, beginning, spelling)
-        except Overloaded:  # It is a file of text, and other vocabularies must become idle first.
-            await load(FILE_TOKENIZER)
-            return await in_thread(self._stub, pieces, beginning, spelling)
 
     def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)

@@ -21,6 +21,7 @@ from typing import Any
 
 import msgspec
 
+from context_node import vocabularies
 from context_node.admission.scheduler import in_thread_if
 from context_node.jobs.summaries.calls import (
     HttpCalls,
@@ -29,7 +30,6 @@ from context_node.jobs.summaries.calls import (
     decode_object,
 )
 from context_node.jobs.summaries.scheduler import CompactorRun
-from context_node.state.api.errors import Overloaded
 from context_windows import formats, tokens
 from context_windows.compaction.compactors import Summarize, Webhook
 from context_windows.messages.parts import check_part, encode_json
@@ -282,11 +282,8 @@ async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
     """Raises `RunError` if the messages are much longer than they may be."""
     parts = [part for message in messages for part in message.parts]
     counts = (_count_message(run.tokenizer, message.parts) for message in messages)
-    try:
-        await tokens.load(run.tokenizer)
-        size = await in_thread_if(tokens.needs_thread(parts), lambda: sum(counts))
-    except Overloaded as error:
-        raise RunError("write", error.message, blames_endpoint=False) from None
+    await vocabularies.load(run.tokenizer)
+    size = await in_thread_if(tokens.needs_thread(parts), lambda: sum(counts))
     most = round(run.max_tokens * TOLERANCE)
     if size > most:
         raise RunError("too_long", f"The response has {size} tokens, and may have {most}.")

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from context_node import vocabularies
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.appends.appends import Appends, Retry
@@ -294,7 +295,7 @@ class Deltas(Operations):
         message = revision.grow(delta)
         # A window that exceeds its budget may cut the message, so it needs the true costs.
         room = messages_budget(context.meta) - context.window.tokens + _cost_now(context, row)
-        await tokens.load(config.tokenizer)
+        await vocabularies.load(config.tokenizer)
         # `count_open_cuts` replaces only the bounds of the message that ends the window.
         may_bound = delta.open and row.seq == context.meta.open_seq
         prepared = await self._with_bounds(revision, message, delta) if may_bound else None

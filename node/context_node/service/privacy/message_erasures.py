@@ -20,7 +20,7 @@ from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Overloaded, accepted
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
 from context_node.state.api.views import ContextView
@@ -147,10 +147,8 @@ class MessageErasures(Operations):
             return ()
         find = partial(_uncounted, context.id, seq, archived, self.rules.window_items_max)
         sealed = await replica.on_copy(context.id, find)
-        with suppress(Overloaded):  # Without the vocabulary, they get upper bounds.
-            tools = tools_in_force(replica, context.meta.config, context.preamble.tools)
-            return await self.loader.recounts(context.meta, tools, sealed)
-        return ()
+        tools = tools_in_force(replica, context.meta.config, context.preamble.tools)
+        return await self.loader.recounts(context.meta, tools, sealed)
 
 
 def _uncounted(

@@ -15,6 +15,7 @@ from typing import get_args
 
 from msgspec.structs import replace
 
+from context_node import vocabularies
 from context_node.admission.scheduler import in_slices, next_slice
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
@@ -35,7 +36,6 @@ from context_node.state.shard.commands import AppendMessages, Candidates, Shared
 from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import recall_for
-from context_windows import tokens
 from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.errors import ApiError
 from context_windows.messages.texts import said_text
@@ -184,7 +184,7 @@ class Recaller:
         shared = Shared(asking.peers.scope, index)
         if notes_tokens:
             said, quoter = await self.others.notes(asking, notes_tokens), Quoter("", config, 0)
-            await tokens.load(config.tokenizer)
+            await vocabularies.load(config.tokenizer)
             notes = await in_slices(quoter.quote(*each, may_cut=False) for each in said)
             frame_tokens = quoter.frame_tokens(NOTES_OPENING)
             shared = Shared(
@@ -232,7 +232,7 @@ class Recaller:
             count = min(SHARED_MAX // 2, search.tokens_max // SHARED_TOKENS_MIN + SPARE_CANDIDATES)
             read = [by_place[at] for places, _ in wanted for at in places[:count] if at[0]]
             said = await self.others.messages(asking, read, question, quoter.chars_max)
-            await tokens.load(context.meta.config.tokenizer)
+            await vocabularies.load(context.meta.config.tokenizer)
             quotes += await in_slices(
                 quoter.quote(each, ranking.by_length(scores[each.source, each.seq], each.words))
                 for each in _without_copies(said)
@@ -270,7 +270,7 @@ class Recaller:
             ranges = merged((seq, seq) for seq in ranked[start : start + MESSAGES_PER_READ])
             rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_left)
             size = sum(len(body) for _, body in rows)
-            await tokens.load(context.meta.config.tokenizer)
+            await vocabularies.load(context.meta.config.tokenizer)
             is_large = size > INLINE_BYTES_MAX
             made = await self.preparer.in_thread(partial(make, rows)) if is_large else make(rows)
             for quote in _best_first(made):

@@ -265,14 +265,6 @@ class WindowCache:
         while self.size_bytes > kept:
             self._evict(self._victim())
 
-    def resize(self, bytes_max: int) -> None:
-        """Change the limit. Drops the least recently used windows: compressing so many would
-        block the event loop."""
-        self._bytes_max = bytes_max
-        oldest_last = sorted(self._entries, key=lambda each: -each.used_at)
-        while self.size_bytes > bytes_max:
-            self._evict(oldest_last.pop())
-
     def forget(self, context_id: str) -> None:
         """Drop the entries of a context."""
         for entry in list(self._by_context.get(context_id, {}).values()):

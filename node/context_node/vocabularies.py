@@ -1,0 +1,90 @@
+"""Loads vocabularies off the event loop, in a form so small that a node keeps all of them.
+
+    await load(tokenizer)
+    cost = tokens.count_text(tokenizer, text)
+
+OpenAI's encodings are counted by tiktoken, which defines them. The others get a `TokenTable`.
+Importing this module makes the library use these counters in the whole process.
+"""
+
+import ctypes
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from context_node._native import TokenTable, WordCounter
+from context_node.admission.scheduler import in_thread
+from context_windows.tokens import tokenizers
+from context_windows.tokens.vocabularies import VOCABULARIES
+
+OPENAI_ENCODINGS: Final = ("o200k_base", "cl100k_base")
+
+WORDS_MAX: Final = 56 * 1024
+"""Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
+instance after random text, is emptied and fills again with the words in use."""
+
+
+async def load(tokenizer: str) -> None:
+    """Load a tokenizer in a thread; call this before counting on the event loop. Does not pause if
+    it is loaded. Raises UnknownTokenizer."""
+    if not tokenizers.is_loaded(tokenizer):
+        await in_thread(tokenizers.short_counter, tokenizer)
+
+
+def build_counters(vocabulary: str) -> tokenizers.Counters:
+    """The node's counters of one of `VOCABULARIES`."""
+    if vocabulary in OPENAI_ENCODINGS:
+        count = tokenizers.tiktoken_counters(vocabulary).any_text
+    else:
+        count = token_table(vocabulary).count
+    _release_free_memory()
+    by_word = VOCABULARIES[vocabulary].begins_at_blanks
+    return tokenizers.Counters(count, word_counter(count) if by_word else count)
+
+
+def token_table(vocabulary: str) -> TokenTable:
+    """A new table of a vocabulary that is not OpenAI's."""
+    patterns = _without_look_ahead(VOCABULARIES[vocabulary].alternatives)
+    return TokenTable(tokenizers.packed_ranks(vocabulary), list(patterns))
+
+
+def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
+    """The same patterns for a DFA, which cannot look ahead. It matches the next character too, and
+    True tells the table to give that character back."""
+    for pattern in alternatives:
+        if pattern == r"\s+(?!\S)":
+            yield from [(r"\s+$", False), (r"\s+\s", True)]
+        else:
+            yield pattern.replace("(?=", "(?:"), "(?=" in pattern
+
+
+def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
+    """A function that counts like `count_tokens`, which is a tokenizer's own count of a text, but
+    word by word, with a table of known words. Safe from any thread; two threads may both count a
+    new word.
+
+    A tokenizer spends its time on splitting a text by its pattern, and on tables of several
+    megabytes that are cold between two requests. Most texts consist of words that have occurred
+    before, and their counts can be added up, because the patterns start a new piece
+
+    - at the last of several blanks, if text follows,
+    - after the last line break in white space, if text follows that does not begin with a slash,
+    - at an ASCII mark after an ASCII letter or digit, except an apostrophe.
+
+    A word here is what lies between two such boundaries, so JSON and code have known words too.
+    The tokenizer counts the new ones.
+
+    Invariants: the sum is exactly the tokenizer's count of the whole text; a table has a fixed
+    size; a text of unknown words costs little more than counting it twice.
+    """
+    return WordCounter(count_tokens, WORDS_MAX).count
+
+
+def _release_free_memory() -> None:
+    """glibc would keep the blocks that a build has freed. Other C libraries have no
+    `malloc_trim`."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "malloc_trim"):
+        library.malloc_trim(0)
+
+
+tokenizers.use_counters(build_counters)
