@@ -20,8 +20,8 @@ bench-scaling: setup ## Measure how many more steps 3, 5 and 9 nodes take under 
 bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (1 min), or its windows with a node's (ARGS=equality); DATA=FILE for your conversations
 	PYTHONPATH=tests:bench/peers $(BIN)/python bench/windows/$(call part,library,equality)
 
-bench-tokens: setup ## Compare token counts with the original tokenizers (1 min), or with Claude's bills (ARGS=sessions)
-	$(BIN)/python bench/tokens/$(call part,comparison,sessions)
+bench-tokens: setup ## Compare token counts with the original tokenizers (1 min) or with Claude's bills (ARGS=sessions), or time the node's counters on hostile text (ARGS=tables)
+	$(BIN)/python bench/tokens/$(call part,comparison,sessions tables)
 
 bench-agents: setup ## Replay coding runs under the policy agent (2 min), sessions with many tasks (ARGS=tasks), or tool calls (ARGS=identifiers); --help names the DATA
 	$(BIN)/python bench/windows/$(call part,coding_runs,tasks identifiers)

@@ -1,7 +1,7 @@
 """`make bench NAME=versions REF=COMMIT`: compares the speed of this checkout with another commit.
 
-    versions.py COMMIT [node cluster steps cold failover] [--rounds 12] [--seconds 2]
-                [--only WORD] [--this REF]
+    versions.py COMMIT [node cluster steps cold failover vocabularies] [--rounds 12]
+                [--seconds 2] [--only WORD] [--this REF]
 
 The other commit is cloned and set up in `build/versions/`, once. Nodes of both versions run at the
 same time, and rounds alternate between them, so that a drift of the machine's speed affects both.
@@ -12,6 +12,7 @@ first of the rates (above 1, this checkout is faster), then of the servers' CPU 
 
 import argparse
 import asyncio
+import json
 import os
 import shutil
 import signal
@@ -20,13 +21,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
 from functools import partial
-from itertools import islice
+from itertools import cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 from urllib.request import Request, urlopen
+from uuid import uuid4
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
@@ -46,6 +48,11 @@ STEPS = {"one agent": (1, 1, 0), "32 agents": (32, 1, 0), "10 steps a second": (
 """The number of agents, that of the chats of each, and the pause after a step."""
 COLD_TOKENS = 1_000_000
 QUIET_S, ATTEMPT_S, FAILOVER_S_MAX = 3, 0.1, 30
+MODELS = (
+    *("gpt-5.2", "gemini-2.5-pro", "qwen3.5-27b", "deepseek-chat"),
+    *("qwen3-32b", "mistral-large-latest", "gpt-4", "claude-opus-4-7"),
+)
+"""One for each vocabulary."""
 
 
 class Round(NamedTuple):
@@ -278,6 +285,58 @@ def fail_over(cluster: scaling.Cluster) -> Round:
         os.kill(cluster.pids[leader], signal.SIGCONT)
 
 
+def compare_vocabularies(
+    this: Path, other: Path, folder: Path, only: str, rounds: int, seconds: int
+) -> None:
+    """Compare appends among four model families with appends of one, in each version, and then the
+    memory of nodes that have loaded all vocabularies."""
+
+    def start(data: Path, limit: str, command: Path) -> AbstractContextManager[Server]:
+        return node_server(data, "--memory-limit", limit, "--log-level", "error", command=command)
+
+    said = Dialogue(read_conversations(SAMPLE), "openai").begin(0)
+    messages = [each.message for each in islice(said, 1000)]
+    texts = cycle([text for each in messages if isinstance(text := each.get("content"), str)])
+    versions = {"this": this, "other": other}
+    for label, command in versions.items():
+        if only in (name := f"four families / one, in {label}"):
+            data = folder / f"families-{label}"
+            with start(data, "512MiB", command) as server:
+                four, one = (
+                    partial(append_in_turn, server, create_chats(server, models), texts, seconds)
+                    for models in (MODELS[:4], MODELS[:1] * 4)
+                )
+                compare(name, four, one, rounds)
+    if only in (name := "memory with eight vocabularies"):
+        sizes = []
+        for label, command in versions.items():
+            # A version that drops vocabularies keeps all of them under this limit.
+            with start(folder / f"all-{label}", "2GiB", command) as server:
+                append_in_turn(server, create_chats(server, MODELS), texts, 0)
+                sizes.append(server.rss_bytes() / 2**20)
+        print(f"{name:<38} {sizes[0]:>7.0f} MiB {sizes[1]:>7.0f} MiB   {sizes[0] / sizes[1]:5.2f}")
+
+
+def create_chats(server: Server, models: Sequence[str]) -> list[str]:
+    """Create a context for each model. Returns their URLs."""
+    urls = [f"{server.url}/v1/contexts/{uuid4()}" for _ in models]
+    for url, model in zip(urls, models, strict=True):
+        body = json.dumps({"model": model, "token_budget": 8000}).encode()
+        urlopen(Request(url, body, {"Content-Type": "application/json"}, method="PUT")).close()
+    return urls
+
+
+def append_in_turn(server: Server, urls: list[str], texts: Iterator[str], seconds: int) -> Round:
+    """Append to each chat in turn, at least once."""
+    before_s, begun, appends = threads_cpu_s(server.process.pid), time.monotonic(), 0
+    while not appends or time.monotonic() < begun + seconds:
+        for url in urls:
+            systems.ask(f"{url}/messages", {"message": {"role": "user", "content": next(texts)}})
+        appends += len(urls)
+    cpu_s = threads_cpu_s(server.process.pid) - before_s
+    return Round(appends / (time.monotonic() - begun), 1e6 * cpu_s / appends)
+
+
 def main() -> int:
     kinds = {
         "node": compare_nodes,
@@ -285,6 +344,7 @@ def main() -> int:
         "steps": compare_steps,
         "cold": compare_cold_steps,
         "failover": compare_failovers,
+        "vocabularies": compare_vocabularies,
     }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -296,7 +356,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=2, help="length of a round (2)")
     parser.add_argument("--rounds", type=int, default=12, help="rounds of each version (12)")
     options = parser.parse_intermixed_args()
-    if shutil.which("wrk") is None:
+    if "node" in (options.kinds or kinds) and shutil.which("wrk") is None:
         print("this benchmark needs wrk: apt-get install wrk", file=sys.stderr)
         return 2
     other = set_up(options.commit)
