@@ -26,7 +26,7 @@ from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.window.items import LIVE, Item
+from context_windows.window.items import Item, MessageItem
 
 Json = dict[str, Any]
 
@@ -107,7 +107,7 @@ def replay(
             task = seq if words > FOLLOW_UP_WORDS_MAX or not task else task
         elif message.role == "assistant":
             items = machine.contexts["c"].window.items[:]
-            seqs = {item.seq for item in items if item.kind == LIVE}
+            seqs = {item.seq for item in items if type(item) is MessageItem}
             pairs = enumerate(zip(sent, items, strict=False))
             same = next((at for at, (old, new) in pairs if old.body != new.body), len(sent))
             tokens = sum(item.tokens for item in items)
@@ -127,7 +127,7 @@ def replay(
 
 
 def has_changed_arguments(item: Item) -> bool:
-    if item.role != "assistant" or item.body == item.original:
+    if type(item) is not MessageItem or item.role != "assistant" or item.body == item.original:
         return False
     written = json.loads(item.original)["parts"]
     shown = json.loads(item.body)["parts"]

@@ -21,7 +21,7 @@ from context_node.state.shard.commands import AppendMessages, Defaults, PutConfi
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.tokens import count_parts
-from context_windows.window.items import LIVE
+from context_windows.window.items import MessageItem
 
 WIDTH, MARGIN = 830, 24
 TOP, COLUMN_HEIGHT = 76, 384
@@ -107,7 +107,7 @@ def seqs_in_window(prepared_messages: Sequence[PreparedMessage], budget: int) ->
     machine.apply(1, PutConfig("c", 1, Rules(), Defaults(token_budget=budget)))
     for index, message in enumerate(prepared_messages, 2):
         machine.apply(index, AppendMessages("c", 1, Rules(), (message,)))
-    return {item.seq for item in machine.contexts["c"].window.items if item.kind == LIVE}
+    return {item.seq for item in machine.contexts["c"].window.items if type(item) is MessageItem}
 
 
 def to_blocks(prepared_messages: Sequence[PreparedMessage], kept: set[int]) -> Iterator[Block]:

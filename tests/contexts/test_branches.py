@@ -11,6 +11,7 @@ from context_node.state.shard.branches import Tree, seqs_in
 from context_node.state.shard.commands import SwitchBranch
 from context_node.state.shard.context import encode_record, read_record
 from context_windows.errors import Unprocessable
+from context_windows.window.items import message_items
 from support.contexts.window_messages import RULES, assistant, call, result, system, user
 from support.disks.stored_shard import StoredShard, error, fill
 from support.disks.switched_shard import new_head, switch
@@ -71,7 +72,9 @@ def test_w3_a_pin_belongs_to_its_message_on_every_branch() -> None:
     shard.pin(2, False)
     switch(shard, 12)
     context = shard.context("c")
-    assert context is not None and not any(item.pinned for item in context.window.items)
+    assert context is not None and not any(
+        item.pinned for item in message_items(context.window.items)
+    )
 
 
 def test_w3_a_system_message_that_replaces_the_first_question_stays() -> None:

@@ -178,7 +178,9 @@ def test_w1_the_list_costs_no_more_than_it_counts_also_after_a_recount(model: st
     tokenizer = own.defaults.tokenizer
     check(own)
     items = context(other).window.items
-    counts = [_recount(item, json.loads(item.original), tokenizer, model, False) for item in items]
+    counts = [
+        _recount(item, json.loads(item.unedited_body()), tokenizer, model, False) for item in items
+    ]
     other.apply(PutConfig("c", other.at_ms, RULES, other.defaults, recounts=tuple(counts)))
     check(other)
 

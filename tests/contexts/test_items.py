@@ -27,15 +27,14 @@ from context_windows.messages.parts import (
 )
 from context_windows.messages.shapes import FormatError
 from context_windows.window.items import (
-    MARKER_TOKENS,
     MESSAGE_OVERHEAD_TOKENS,
     PLACEHOLDER_TOKENS,
     Info,
-    Item,
+    MessageItem,
     edited,
     live_item,
-    marker_item,
 )
+from context_windows.window.synthetic_items import MARKER_TOKENS, marker_item
 from support.contexts.window_messages import Message, prepare_one
 
 CALL_IDS = [
@@ -51,7 +50,7 @@ CALL_IDS = [
 ]
 
 
-def make_item(message: Message) -> Item:
+def make_item(message: Message) -> MessageItem:
     made = prepare_one(message)
     return live_item(1, b'{"seq":1,%b}' % made.fields, Info(made.role, made.tokens, made.parts, 1))
 

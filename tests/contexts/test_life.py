@@ -14,7 +14,8 @@ from context_node.state.shard.commands import (
     Tombstone,
 )
 from context_node.state.shard.context import ContextMeta
-from context_windows.window.items import LIVE, SUMMARY
+from context_windows.window.items import MessageItem
+from context_windows.window.synthetic_items import SummaryItem
 from support.contexts.window_messages import RULES, Message, assistant, prepare_messages, user
 from support.disks.stored_shard import StoredShard, error
 
@@ -221,7 +222,7 @@ class TestConfiguration:
         shard.rewrite(user(30), covers=(1, 1))
         shard.flush()
         stored = dict(shard.messages)
-        recounts = (Recount(SUMMARY, 1, (5,)), Recount(LIVE, 2, (7,)))
+        recounts = (Recount(SummaryItem.kind, 1, (5,)), Recount(MessageItem.kind, 2, (7,)))
         assert shard.put(recounts=recounts, tokenizer="cl100k_base") == Put(False, 3, 4)
         window = shard.window()
         assert [message["token_count"] for message in window["messages"]] == [9, 11]
@@ -231,7 +232,9 @@ class TestConfiguration:
     def test_a_recount_that_does_not_fit_its_message_is_ignored(self, shard: StoredShard) -> None:
         shard.put()
         shard.append(user(10))
-        shard.put(recounts=(Recount(LIVE, 1, (5, 5)), Recount(LIVE, 9, (5,))))
+        shard.put(
+            recounts=(Recount(MessageItem.kind, 1, (5, 5)), Recount(MessageItem.kind, 9, (5,)))
+        )
         assert shard.window()["used_tokens"] == 10
 
 

@@ -31,7 +31,8 @@ from context_node.state.shard.commands import (
 )
 from context_windows.compaction.limits import Limits
 from context_windows.messages.parts import PartInfo
-from context_windows.window.items import LIVE, MARKER, SUMMARY, Item
+from context_windows.window.items import Item, MessageItem
+from context_windows.window.synthetic_items import MarkerItem, SummaryItem
 from support.contexts import window_rules
 from support.contexts.random_commands import random_messages
 from support.contexts.reference import Entry, Model, Refused, read
@@ -42,7 +43,7 @@ from support.machine.effort import examples
 
 pytestmark = pytest.mark.generated
 
-KINDS = {LIVE: "live", SUMMARY: "summary", MARKER: "marker"}
+KINDS = {MessageItem: "live", SummaryItem: "summary", MarkerItem: "marker"}
 seeds = st.integers(0, 2**32 - 1)
 
 
@@ -62,13 +63,13 @@ def _plain(rng: Random, *sizes: int) -> list[Message]:
 def _seen(item: Item) -> tuple[Any, ...]:
     active: Sequence[tuple[int, PartInfo]] = list(item.active_parts())
     return (
-        KINDS[item.kind],
+        KINDS[type(item)],
         item.seq,
         item.to_seq,
         item.role,
         [position for position, _ in active],
         item.tokens,
-        item.pinned,
+        type(item) is MessageItem and item.pinned,
     )
 
 

@@ -146,7 +146,9 @@ def test_w1_notes_cost_no_more_than_they_count_also_after_a_recount(model: str) 
     assert context is not None
     check(own)
     items = context.window.items
-    counts = [_recount(item, json.loads(item.original), tokenizer, model, False) for item in items]
+    counts = [
+        _recount(item, json.loads(item.unedited_body()), tokenizer, model, False) for item in items
+    ]
     other.apply(PutConfig("c", other.at_ms, RULES, other.defaults, recounts=tuple(counts)))
     check(other)
 

@@ -10,7 +10,7 @@ from context_windows.compaction.compactors import GIVE_UP_FAILURES, HOUR_MS, LAT
 from context_windows.compaction.selection import Choice, choose_range
 from context_windows.compaction.strategies import parse_strategy
 from context_windows.errors import InvalidPolicy
-from context_windows.window.items import LIST
+from context_windows.window.synthetic_items import ListItem
 from context_windows.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import (
@@ -110,7 +110,7 @@ def test_w2_w3_a_chosen_range_can_be_replaced_and_has_nothing_of_the_floor(
         floor = [unit for unit in analyse(items).units if unit.floor]
         staying = [items[position] for unit in floor for position in unit.positions]
         # The list of identifiers stays too, but it gains those of the replaced messages.
-        before = [item.body for item in staying if item.kind != LIST]
+        before = [item.body for item in staying if type(item) is not ListItem]
         version = context.meta.version
         result = shard.rewrite(
             user(choice.result_tokens_max), covers=choice[:2], if_version=version

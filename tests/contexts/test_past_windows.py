@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from context_node.state.api.errors import VersionGone
 from context_windows.compaction.explanations import Cause, Explanation, Why
-from context_windows.window.items import summary_item
+from context_windows.window.synthetic_items import summary_item
 from support.contexts.random_commands import KEEPING_HISTORY, Step, logs, perform
 from support.contexts.window_messages import Message, assistant, call, result, user
 from support.disks.restored_shard import restored_copy

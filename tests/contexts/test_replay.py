@@ -7,7 +7,7 @@ import pytest
 from context_windows.compaction.compactors import Webhook
 from context_windows.compaction.plan import Plan, Strategy
 from context_windows.compaction.trials import Stopped, Trial
-from context_windows.window.items import SUMMARY
+from context_windows.window.synthetic_items import SummaryItem
 from support.contexts.window_messages import Message, assistant, user
 from support.disks.stored_shard import StoredShard
 
@@ -58,7 +58,7 @@ def test_w1_a_compactor_outside_leaves_a_replacement_of_its_maximum_size() -> No
     plan = Plan(400, 0.7, 0.5, strategy, 10_000)
     replay = Trial(context.window.items, plan)
     summary, *rest = replay.window.items
-    assert (summary.kind, summary.seq, summary.tokens) == (SUMMARY, 1, 50)
+    assert (type(summary), summary.seq, summary.tokens) == (SummaryItem, 1, 50)
     assert [item.seq for item in rest] == [*range(summary.to_seq + 1, 61)]
     assert replay.window.tokens == sum(item.tokens for item in replay.window.items) <= 400
     assert replay.rewrites > 1 and not replay.window.forced
@@ -78,8 +78,8 @@ def test_the_summary_of_earlier_turns_survives_a_long_turn_of_tool_calls() -> No
     strategy = Strategy(manual=True, compactor=Webhook(url="https://example.com"))
     plan = Plan(1000, 0.7, 0.5, strategy, 10_000)
     earlier, question, later, *_ = Trial(context.window.items, plan).window.items
-    assert (earlier.kind, earlier.seq, earlier.to_seq) == (SUMMARY, 1, 24)
-    assert (question.seq, later.kind, later.seq) == (25, SUMMARY, 26)
+    assert (type(earlier), earlier.seq, earlier.to_seq) == (SummaryItem, 1, 24)
+    assert (question.seq, type(later), later.seq) == (25, SummaryItem, 26)
 
 
 def test_a_replay_ends_when_nobody_waits_for_it() -> None:

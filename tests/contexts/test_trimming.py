@@ -19,7 +19,7 @@ from context_node.state.shard.commands import (
     UseArchive,
 )
 from context_node.state.shard.context import Context, ContextMeta, archived_upto
-from context_windows.window.items import LIVE
+from context_windows.window.items import MessageItem
 from support.contexts.random_commands import Step, logs, perform
 from support.contexts.window_messages import RULES, call, result, system, user
 from support.disks.stored_shard import StoredShard
@@ -296,7 +296,7 @@ def _check_rows(whole: StoredShard, shard: TrimmedShard) -> None:
         context = shard.context(name)
         if context is None:
             continue
-        held = {item.seq for item in context.window.items if item.kind == LIVE}
+        held = {item.seq for item in context.window.items if type(item) is MessageItem}
         for seq in range(1, context.meta.last_seq + 1):
             key = context.ordinal << 32 | seq
             if seq > context.meta.archive.trimmed_seq or seq in held:

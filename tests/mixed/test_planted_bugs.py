@@ -46,7 +46,7 @@ BUGS = {
         "extents",
     ),
     "messages that return after an erasure keep the counts of an earlier model": Bug(
-        "W1", 5, "(item.kind == LIVE and item.seq <= recounted_seq)", "False"
+        "W1", 5, "(type(item) is MessageItem and item.seq <= recounted_seq)", "False"
     ),
     "messages that return by a pin or a rebuild keep the counts of an earlier model": Bug(
         "W1", 1, "recount=recounts.get(row.seq)", "recount=None"

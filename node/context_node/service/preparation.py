@@ -58,14 +58,10 @@ from context_windows.preparation.costs import (
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.tokens.rates import find_rates
-from context_windows.window.items import (
-    LIVE,
-    Item,
-    info_decoder,
-    recounted,
-)
+from context_windows.window.items import Item, MessageItem, info_decoder, recounted
 from context_windows.window.lists import count_pair
 from context_windows.window.preambles import Preamble, Sizes
+from context_windows.window.synthetic_items import ListItem
 
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
 """How much of a batch is prepared in one step, in about a millisecond."""
@@ -135,10 +131,10 @@ class MessagePreparer:
         """New part costs for items of a window. With `keeps_given`, a message with a `token_count`
         from its client gets none."""
         recounts, items, deferred = [], tuple(items), NO_COSTS
-        if defers(tools) and any(b'"tool_reference"' in item.original for item in items):
+        if defers(tools) and any(b'"tool_reference"' in item.unedited_body() for item in items):
             deferred = await _count_deferred(tools, tokenizer)
         for item in items:
-            message = msgspec.json.decode(item.original)
+            message = msgspec.json.decode(item.unedited_body())
             work = partial(_recount, item, message, tokenizer, model, keeps_given, deferred)
             await vocabularies.load(tokenizer)
             if not tokens.needs_thread(message["parts"]):
@@ -276,13 +272,14 @@ def _recount(
     keeps_given: bool,
     deferred: Mapping[str, int] = NO_COSTS,
 ) -> Recount:
-    if item.entries:
+    if type(item) is ListItem:
         count = partial(tokens.count_text, tokenizer)
         pairs = [count_pair(each.key, each.value, count) for each in item.entries]
         return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
     # Only the server's count has an overhead.
     is_given = message["token_count"] == sum(info.tokens for info in item.parts)
-    if keeps_given and is_given and item.counts is None and item.tokens:
+    is_recounted = type(item) is MessageItem and item.counts is not None
+    if keeps_given and is_given and not is_recounted and item.tokens:
         return Recount(item.kind, item.seq, ())
     parts = [shown_part(part) for part in with_compressed(message, item.parts)["parts"]]
     counts = tokens.count_parts(tokenizer, parts, model)
@@ -291,7 +288,7 @@ def _recount(
         add_loaded_tools(counts, beside, parts, deferred)
     cuts = count_cuts(tokenizer, parts, counts, counts, beside, model)
     bare = count_bare(tokenizer, parts, beside, model)
-    is_same = item.kind == LIVE and recounted(item.parts, counts, cuts, bare) == item.parts
-    if is_same and not is_given and item.counts is None:
+    is_same = type(item) is MessageItem and recounted(item.parts, counts, cuts, bare) == item.parts
+    if is_same and not is_given and not is_recounted:
         return Recount(item.kind, item.seq, ())  # The record can keep the message in a range.
     return Recount(item.kind, item.seq, tuple(counts), cuts, bare)

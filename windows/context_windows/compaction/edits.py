@@ -33,7 +33,8 @@ from context_windows.messages.parts import (
     THOUGHTS_ALONE,
     PartInfo,
 )
-from context_windows.window.items import LIVE, MARKER, Item, cost, edited
+from context_windows.window.items import Item, MessageItem, as_message, cost, edited
+from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.units import Analysis, Unit
 
 
@@ -66,7 +67,7 @@ class ClearToolResults:
             name = call.info.name if call else info.name
             if info.fixed or name in self.exclude_tools or analysis.unit_of[result.item].floor:
                 continue
-            item = items[result.item]
+            item = as_message(items[result.item])
             saved = item.part_tokens(result.part) - cost(info, True)
             if saved > 0:
                 cleared[result.item].append(result.part)
@@ -74,7 +75,7 @@ class ClearToolResults:
         if not gain or gain < self.clear_at_least:
             return None
         return [
-            edited(item, cleared=cleared[position]) if position in cleared else item
+            edited(as_message(item), cleared=cleared[position]) if position in cleared else item
             for position, item in enumerate(items)
         ]
 
@@ -85,16 +86,16 @@ def _pairs(
     """All results in live items, each with its call unless that has left."""
     calls: dict[tuple[int, str], _Position] = {}
     for position, item in enumerate(items):
-        if item.is_plain or item.kind == MARKER:
+        if item.is_plain or type(item) is MarkerItem:
             continue
         unit = id(analysis.unit_of[position])
         for part, info in item.active_parts():
             here = _Position(position, part, info)
             if info.kind == CALL:
                 calls[unit, info.call_id] = here
-            elif item.kind == LIVE and info.kind == RESULT:
+            elif type(item) is MessageItem and info.kind == RESULT:
                 yield calls.get((unit, info.call_id)), here
-            elif item.kind == LIVE and info.kind == CALL_AND_RESULT and info.ended:
+            elif type(item) is MessageItem and info.kind == CALL_AND_RESULT and info.ended:
                 yield here, here
 
 
@@ -110,12 +111,12 @@ class ClearMedia:
         old = [
             (position, part)
             for position, part in found[: max(0, len(found) - self.keep_last)]
-            if not analysis.unit_of[position].floor and _gains(items[position], part)
+            if not analysis.unit_of[position].floor and _gains(as_message(items[position]), part)
         ]
         return stripped(items, analysis, old) if old else None
 
 
-def _gains(item: Item, part: int) -> bool:
+def _gains(item: MessageItem, part: int) -> bool:
     bare = cost(item.parts[part], False, is_stripped=True)
     return bare < item.part_tokens(part)
 
@@ -163,11 +164,11 @@ class SkipParts:
         )
         for position in unit.positions:
             item = items[position]
-            if item.kind == MARKER:
+            if type(item) is MarkerItem:
                 if pairs.get(item.call_id):
                     result[position] = None
                 continue
-            if item.kind != LIVE:
+            if type(item) is not MessageItem:
                 continue
             for part, info in item.active_parts():
                 leaves = self._leaves(info, pairs, is_finished)
@@ -186,7 +187,9 @@ class SkipParts:
                     thoughts = []
         for position in gone | tagged:
             rest = edited(
-                items[position], skipped=gone.get(position, ()), stripped=tagged.get(position, ())
+                as_message(items[position]),
+                skipped=gone.get(position, ()),
+                stripped=tagged.get(position, ()),
             )
             result[position] = None if rest.is_blank() else rest
 
@@ -203,11 +206,11 @@ class SkipParts:
         matches: dict[str, bool] = {}
         for position in unit.positions:
             item = items[position]
-            if item.kind == MARKER:
+            if type(item) is MarkerItem:
                 continue
             for _, part in item.active_parts():
                 if part.kind in (CALL, RESULT, CALL_AND_RESULT):
-                    fits = item.kind == LIVE and part.type.startswith(self.kinds)
+                    fits = type(item) is MessageItem and part.type.startswith(self.kinds)
                     matches[part.call_id] = matches.get(part.call_id, True) and fits
         return matches
 

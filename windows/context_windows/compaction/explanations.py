@@ -23,8 +23,14 @@ from context_windows.window.extents import (
     Unchanged,
     WithBody,
 )
-from context_windows.window.items import LIVE, MARKER, SUMMARY, Item
+from context_windows.window.items import Item, MessageItem, message_items
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import (
+    MarkerItem,
+    RecalledItem,
+    SummaryItem,
+    list_entries,
+)
 
 State = Literal[
     "here",
@@ -160,21 +166,22 @@ class Explanation:
         self._rest: list[Range] = [(1, last_seq)] if last_seq else []
         """The messages without a cause yet, ascending."""
         self._found: list[tuple[int, int, Cause]] = []
-        self._edited = _edited_states(items)
+        messages = message_items(items)
+        self._edited = _edited_states(messages)
         """The messages whose change is not found yet."""
-        self._cuts = {(item.seq, item.cuts) for item in items if item.cuts}
-        self._listed = [entry for item in items for entry in item.entries if entry.is_shown]
-        self._saved = {item.seq: saved_tokens(item.parts) for item in items if item.kind == LIVE}
+        self._cuts = {(item.seq, item.cuts) for item in messages if item.cuts}
+        self._listed = [entry for entry in list_entries(items) if entry.is_shown]
+        self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
             self._note(without(self._rest, branch), Cause("other_branch"))
         for seq in self._edited:
             self._take(seq, seq)
-        self._note(merged([(item.seq, item.seq) for item in items if item.kind == LIVE]), HERE)
+        self._note(merged([(item.seq, item.seq) for item in messages]), HERE)
         self._note(hidden, Cause("hidden"))
-        for block in (item for item in items if item.quoted):
+        for block in (item for item in items if type(item) is RecalledItem and item.quoted):
             self._note(block.quoted, Cause("recalled", block.origin[0], None, block.seq))
-        summaries = [item for item in items if item.kind == SUMMARY]
+        summaries = [item for item in items if type(item) is SummaryItem]
         for item in sorted(summaries, key=lambda item: item.origin, reverse=True):
             self._note([(item.seq, item.to_seq)], Cause("summarized", item.origin[0], "compact"))
 
@@ -186,9 +193,9 @@ class Explanation:
     def leave_out(self, items: Sequence[Item]) -> None:
         """Note the items of the stored window that this read left out or cut, to fit it to a
         smaller budget or to a newer policy."""
-        covered = [(item.seq, item.to_seq) for item in items if item.kind != MARKER]
+        covered = [(item.seq, item.to_seq) for item in items if type(item) is not MarkerItem]
         self._note(merged(covered), Cause("evicted", None, "read"))
-        stored = {(item.seq, item.cuts) for item in items}
+        stored = {(item.seq, item.cuts) for item in message_items(items)}
         for seq in sorted({seq for seq, _ in self._cuts - stored} & self._edited.keys()):
             self._found.append((seq, seq, Cause(self._edited.pop(seq), None, "read")))
 
@@ -253,7 +260,7 @@ class Explanation:
         return taken
 
 
-def _edited_states(items: Sequence[Item]) -> dict[int, State]:
+def _edited_states(items: Sequence[MessageItem]) -> dict[int, State]:
     """The messages that are in the window, but not as the history has them. One message may be in
     several positions, with different parts."""
     changed = {
@@ -264,7 +271,7 @@ def _edited_states(items: Sequence[Item]) -> dict[int, State]:
     shown: dict[int, set[int]] = {seq: set() for seq in changed}
     cleared = set()
     for item in items:
-        if item.kind == LIVE and item.seq in changed:
+        if item.seq in changed:
             shown[item.seq].update(position for position, _ in item.active_parts())
             if item.cleared or item.stripped:
                 cleared.add(item.seq)

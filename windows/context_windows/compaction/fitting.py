@@ -14,8 +14,9 @@ from context_windows.compaction.plan import (
 )
 from context_windows.messages.rewrites import Rewrite
 from context_windows.window.extents import add_extents, to_extents
-from context_windows.window.items import RECALLED, Item
+from context_windows.window.items import Item
 from context_windows.window.ranges import Range
+from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.units import link
 from context_windows.window.window import Window
 
@@ -92,7 +93,7 @@ class Fitting:
         for item in items:
             self._newest_seq = max(self._newest_seq, item.to_seq)
             is_rewritten = bool(window.join(item))
-            if item.kind == RECALLED or item.seq in self._batched:
+            if type(item) is RecalledItem or item.seq in self._batched:
                 continue  # It is fitted together with its question, or the rest of its append.
             outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING
             self.skipped += outcome.skipped

@@ -10,7 +10,8 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass
 
 from context_windows.compaction.shortening import shorten
-from context_windows.window.items import LIVE, SUMMARY, SYSTEM_ROLES, Item, window_bytes
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, window_bytes
+from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.units import Analysis, Unit
 
 REQUESTS_SHARE = 1 / 8
@@ -87,7 +88,7 @@ class KeptUnits:
         is_working, end_seq = False, 0
         for unit in self.analysis.units:
             item = self._item(unit)
-            if item.kind not in (LIVE, SUMMARY):
+            if type(item) not in (MessageItem, SummaryItem):
                 continue
             if item.role == "user":
                 if newest and not is_working:

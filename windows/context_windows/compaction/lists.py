@@ -22,15 +22,7 @@ from context_windows.window.identifiers import (
     found_costs,
     in_text,
 )
-from context_windows.window.items import (
-    LIST,
-    LIVE,
-    MESSAGE_OVERHEAD_TOKENS,
-    RECALLED,
-    SYSTEM_ROLES,
-    Item,
-    list_item,
-)
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.lists import (
     HEADING_TOKENS,
     LINE_TOKENS,
@@ -41,6 +33,7 @@ from context_windows.window.lists import (
 )
 from context_windows.window.notes import ROLES, find_sentences, note_weight, words_in
 from context_windows.window.ranges import Range
+from context_windows.window.synthetic_items import ListItem, RecalledItem, list_item
 from context_windows.window.units import Analysis
 
 VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 2_000
@@ -85,15 +78,16 @@ class ListRoom(NamedTuple):
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
     """All other items."""
-    return [item for item in items if item.kind != LIST]
+    return [item for item in items if type(item) is not ListItem]
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
     """The items without the entries of these messages."""
     new = []
     for item in items:
-        kept = [each for each in item.entries if not gone[0] <= each.seq <= gone[1]]
-        if len(kept) == len(item.entries):
+        entries = item.entries if type(item) is ListItem else ()
+        kept = [each for each in entries if not gone[0] <= each.seq <= gone[1]]
+        if len(kept) == len(entries):
             new.append(item)
         elif any(each.is_shown for each in kept):
             new.append(list_item(tuple(kept)))
@@ -105,9 +99,9 @@ def with_list(
 ) -> list[Item]:
     """`after` with a list. It has the entries of the list in `before`, and those of the messages
     there that have left or lost something since. `analysis` is that of `after`."""
-    lists = [item for item in before if item.kind == LIST]
+    lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
-    lost = [item for item in before if item.kind == LIVE and item not in staying]
+    lost = [item for item in before if type(item) is MessageItem and item not in staying]
     position = _position(after, analysis)
     if position is None:
         return list(after)
@@ -132,14 +126,14 @@ def _position(items: Sequence[Item], analysis: Analysis) -> int | None:
     """Behind the system messages and the first messages, which thus stay in a prompt cache. None if
     nothing follows them."""
     for position, item in enumerate(items):
-        if item.kind == RECALLED or not item.is_plain:
+        if type(item) is RecalledItem or not item.is_plain:
             return position
         if item.role not in SYSTEM_ROLES and analysis.unit_of[position] not in analysis.first:
             return position
     return None
 
 
-def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
+def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListEntry]:
     """One entry for each value, the heaviest first."""
     weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
     entries = {entry.value: entry for entry in old}
@@ -168,9 +162,11 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[Item]) -> list[ListEntry]:
     return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
 
 
-def _searched(lost: Sequence[Item], comes_later: Callable[[Item], bool]) -> list[Item]:
+def _searched(
+    lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]
+) -> list[MessageItem]:
     """The messages to search, the most important first."""
-    chosen: dict[int, Item] = {}
+    chosen: dict[int, MessageItem] = {}
     left = SEARCHED_BYTES_MAX
     for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
         if left > 0 and item.seq not in chosen:
@@ -179,12 +175,12 @@ def _searched(lost: Sequence[Item], comes_later: Callable[[Item], bool]) -> list
     return [*chosen.values()]
 
 
-def _parts(item: Item) -> list[dict[str, Any]]:
+def _parts(item: MessageItem) -> list[dict[str, Any]]:
     parts: list[dict[str, Any]] = msgspec.json.decode(item.original)["parts"]
     return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
 
 
-def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry]:
+def _new_notes(old: Sequence[ListEntry], gone: Sequence[MessageItem]) -> list[ListEntry]:
     """An entry for each sentence of these messages that is no note yet, in order."""
     earlier: Counter[bytes] = Counter()
     for _, own in groupby(old, lambda entry: entry.seq):
@@ -201,9 +197,9 @@ def _new_notes(old: Sequence[ListEntry], gone: Sequence[Item]) -> list[ListEntry
     return new
 
 
-def _sentences(gone: Sequence[Item]) -> dict[Item, dict[str, int]]:
+def _sentences(gone: Sequence[MessageItem]) -> dict[MessageItem, dict[str, int]]:
     """The sentences of each message with their costs; 0 where the leader has not counted them."""
-    found: dict[Item, dict[str, int]] = {}
+    found: dict[MessageItem, dict[str, int]] = {}
     left, said = NEW_NOTES_MAX, [item for item in gone if item.role in ROLES]
     for item in _searched(said, lambda item: item.role != "user" or item.is_results_alone()):
         for part, info in zip(_parts(item), item.parts, strict=False):
@@ -216,7 +212,7 @@ def _sentences(gone: Sequence[Item]) -> dict[Item, dict[str, int]]:
     return found
 
 
-def _bound(item: Item, sentence: str) -> int:
+def _bound(item: MessageItem, sentence: str) -> int:
     """The most that a sentence costs: its bytes, or its message if that costs what the server has
     counted for the whole of it."""
     size = token_bound(sentence) + 2

@@ -38,16 +38,9 @@ from context_windows.window.blocks import (
     without_blocks,
 )
 from context_windows.window.extents import Recalled, to_extents
-from context_windows.window.items import (
-    LIST,
-    LIVE,
-    RECALLED,
-    SUMMARY,
-    SYSTEM_ROLES,
-    Item,
-    window_bytes,
-)
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, window_bytes
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import ListItem, RecalledItem, SummaryItem
 from context_windows.window.units import Analysis, Unit, analyse, discounted
 from context_windows.window.window import Window
 
@@ -243,7 +236,7 @@ def compact(window: Window, plan: Plan) -> Outcome:
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
-    listed = sum([item.tokens for item in before if item.kind == LIST])
+    listed = sum([item.tokens for item in before if type(item) is ListItem])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
     # No message is cut or refused because of the list. It only lowers the target.
@@ -261,7 +254,7 @@ def compact(window: Window, plan: Plan) -> Outcome:
 def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     """Give a window that had the items `before` its new list. Identifiers take half of what the
     messages leave free, and notes two thirds. The list keeps its size if that fits."""
-    listed = sum([item.tokens for item in before if item.kind == LIST])
+    listed = sum([item.tokens for item in before if type(item) is ListItem])
     if listed:
         window.replace_items(without_lists(window.items))
     if window.count >= plan.items_max:
@@ -305,7 +298,7 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
     before = window.items
     block, notes = unread_block(before), notes_block(before)
     window.replace_items(
-        [item for item in before if item.kind != RECALLED or item in (block, notes)]
+        [item for item in before if type(item) is not RecalledItem or item in (block, notes)]
     )
     if not is_due(window, plan):
         return Outcome(changed=True, forced=False)
@@ -442,9 +435,13 @@ def _reason(window: Window, plan: Plan) -> str:
 
 def _gone(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
     """The messages that only `before` has."""
-    left = {item.seq for item in after if item.kind == LIVE}
+    left = {item.seq for item in after if type(item) is MessageItem}
     return tuple(
-        [(item.seq, item.seq) for item in before if item.kind == LIVE and item.seq not in left]
+        [
+            (item.seq, item.seq)
+            for item in before
+            if type(item) is MessageItem and item.seq not in left
+        ]
     )
 
 
@@ -604,7 +601,7 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
         if unit.floor:
             continue
         first = items[unit.positions[0]]
-        if unit.summary and first.origin[0] in conversations:
+        if type(first) is SummaryItem and first.origin[0] in conversations:
             questions += first.role == "user"
             turns.setdefault((first.origin[0], questions), []).append(unit)
         elif unit.summary:
@@ -620,7 +617,7 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
 def _conversations(items: Sequence[Item]) -> set[int]:
     """The versions of the replacements that are turns, not a summary: such as a window that a
     client has edited and sent back. Positions tell it, also when the first turns have left."""
-    replaced = [item for item in items if item.kind == SUMMARY]
+    replaced = [item for item in items if type(item) is SummaryItem]
     systems = Counter(item.origin[0] for item in replaced if item.role in SYSTEM_ROLES)
     origins = (item.origin for item in replaced)
     return {at for at, position in origins if position - systems[at] >= SUMMARY_MESSAGES_MAX}

@@ -16,7 +16,7 @@ from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import add_extents, to_extents
-from context_windows.window.items import Item
+from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import merged
 from context_windows.window.returns import (
     CALL_REACH,
@@ -100,7 +100,7 @@ class Replay:
             self.window.replace_items(items)
         return items is not before
 
-    def _unit_of_call(self, history: Sequence[Item], call_id: str) -> list[Item]:
+    def _unit_of_call(self, history: Sequence[Item], call_id: str) -> list[MessageItem]:
         for position in reversed(range(max(0, self.count - CALL_REACH), self.count)):
             if not (item := history[position]).is_plain and call_id in item.call_ids():
                 end = min(self.count, position + UNIT_REACH + 1)

@@ -10,8 +10,9 @@ from typing import NamedTuple
 
 from context_windows.compaction.plan import Plan, is_above_trigger, share
 from context_windows.window.blocks import has_blocks, without_blocks
-from context_windows.window.items import SUMMARY, Item
+from context_windows.window.items import Item
 from context_windows.window.ranges import Range, Spans, merged, without
+from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.units import Analysis, Unit, link
 from context_windows.window.window import Window
 
@@ -79,7 +80,7 @@ def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, lis
     first = missing[0][0]
     end = min([item.seq for item in items if item.seq > first], default=missing[-1][1] + 1)
     earlier = [item for item in items if 0 < item.seq < first and not item.in_prefix_itself]
-    if earlier and (before := max(earlier, key=lambda item: item.to_seq)).kind == SUMMARY:
+    if earlier and type(before := max(earlier, key=lambda item: item.to_seq)) is SummaryItem:
         first = before.seq
     return first, [each for each in missing if each[0] < end]
 

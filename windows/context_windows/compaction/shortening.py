@@ -12,7 +12,7 @@ from typing import NamedTuple
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX
 from context_windows.messages.media import GENERATED_IMAGE
 from context_windows.messages.parts import CALL_AND_RESULT, REASONING, STEP_START, TEXT, UNSEEN
-from context_windows.window.items import LIVE, Item, edited
+from context_windows.window.items import Item, MessageItem, as_message, edited
 from context_windows.window.units import Analysis
 
 LEFT_OUT = -1
@@ -32,7 +32,9 @@ class Shortening(NamedTuple):
         new = list(items)
         for position, depths in self.depths.items():
             skipped = [part for part, depth in depths.items() if depth == LEFT_OUT]
-            new[position] = edited(items[position], skipped=skipped, cuts=depths.items())
+            new[position] = edited(
+                as_message(items[position]), skipped=skipped, cuts=depths.items()
+            )
         return new
 
 
@@ -46,10 +48,10 @@ def shorten(
     part is cut first, one depth at a time, so small parts stay whole. If the deepest cuts would
     leave more than half of `tokens_max`, a message of several steps first loses the oldest.
     The calls with the ids `whole_calls` and their results stay as they are."""
-    live = {position: items[position] for position in positions}
-    tokens = sum([item.tokens for item in live.values()])
+    given = {position: items[position] for position in positions}
+    tokens = sum([item.tokens for item in given.values()])
     chosen: dict[int, dict[int, int]] = {}
-    live = {position: item for position, item in live.items() if item.kind == LIVE}
+    live = {position: item for position, item in given.items() if type(item) is MessageItem}
     gains = {
         (position, part): _gain(item, part)
         for position, item in live.items()
@@ -62,11 +64,11 @@ def shorten(
             break
         for part in step:
             if (position, part) in gains:
-                tokens -= items[position].part_tokens(part)
-                least -= items[position].part_tokens(part) - gains.pop((position, part))
+                tokens -= live[position].part_tokens(part)
+                least -= live[position].part_tokens(part) - gains.pop((position, part))
                 chosen.setdefault(position, {})[part] = LEFT_OUT
     largest = [
-        (-items[at].part_tokens(part), at, part, dict(items[at].cuts).get(part, 0))
+        (-live[at].part_tokens(part), at, part, dict(live[at].cuts).get(part, 0))
         for (at, part), gain in gains.items()
         if gain
     ]
@@ -82,7 +84,7 @@ def shorten(
     return Shortening(chosen, tokens)
 
 
-def _gain(item: Item, part: int) -> int:
+def _gain(item: MessageItem, part: int) -> int:
     """The tokens that the deepest cut of a part saves."""
     costs = item.parts[part].cut_tokens
     if not costs or part in item.cleared or part in item.stripped:
@@ -122,7 +124,7 @@ def find_media(items: Sequence[Item]) -> list[PartPosition]:
     return [
         (position, part)
         for position, item in enumerate(items)
-        if item.kind == LIVE
+        if type(item) is MessageItem
         for part, info in item.active_parts()
         if info.bare_tokens and info.kind != TEXT
         if not (info.fixed or part in item.stripped or part in item.cleared)
@@ -140,13 +142,14 @@ def stripped(
         if items[position].parts[part].type == GENERATED_IMAGE:
             # OpenAI refuses reasoning without the item that it led to.
             for before in analysis.unit_of[position].positions:
-                if before < position and items[before].kind == LIVE:
+                if before < position and type(items[before]) is MessageItem:
                     infos = items[before].active_parts()
                     thoughts[before] = [at for at, info in infos if info.kind == REASONING]
     new = []
     for position, item in enumerate(items):
         if position in parts or position in thoughts:
-            item = edited(item, stripped=parts[position], skipped=thoughts.get(position, ()))
+            skipped = thoughts.get(position, ())
+            item = edited(as_message(item), stripped=parts[position], skipped=skipped)
             if item.is_blank():
                 continue
         new.append(item)

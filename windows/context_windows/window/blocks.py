@@ -20,16 +20,9 @@ from itertools import groupby, pairwise
 
 import msgspec
 
-from context_windows.window.items import (
-    LIVE,
-    RECALLED,
-    SUMMARY,
-    SYSTEM_ROLES,
-    Item,
-    own_body,
-    stored_block,
-)
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import RecalledItem, SummaryItem, own_body, stored_block
 
 OPENING = (
     "<recalled>\n"
@@ -101,7 +94,9 @@ def _escaped(text: str) -> str:
     return _TEMPLATE_TOKEN.sub("&#91;", _MARKUP.sub("&lt;", text))
 
 
-def block_item(question_seq: int, quotes: Sequence[Quote], frame_tokens: int, version: int) -> Item:
+def block_item(
+    question_seq: int, quotes: Sequence[Quote], frame_tokens: int, version: int
+) -> RecalledItem:
     """The block with these quotes: its own in the order of the history, then the others by date.
     `frame_tokens` is the cost of an empty one, and `version` that of the append. For notes,
     `question_seq` is 0."""
@@ -136,11 +131,11 @@ def is_copy_of_block(fields: bytes) -> bool:
 
 
 def has_blocks(items: Iterable[Item]) -> bool:
-    return RECALLED in [item.kind for item in items]
+    return RecalledItem in map(type, items)
 
 
 def without_blocks(items: Iterable[Item]) -> list[Item]:
-    return [item for item in items if item.kind != RECALLED]
+    return [item for item in items if type(item) is not RecalledItem]
 
 
 def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> list[Item]:
@@ -159,9 +154,9 @@ def with_shared_blocks(
 ) -> list[Item]:
     """The items of a window that was read from the past, with those blocks of the window `before`
     that quote other contexts and still have their place. `visible` are the seqs of its branch."""
-    new, asked = list(items), {item.seq for item in items if item.kind == LIVE}
-    asked -= {item.seq for item in items if item.kind == RECALLED}
-    for block in [item for item in before if item.sources]:
+    new, asked = list(items), {item.seq for item in items if type(item) is MessageItem}
+    asked -= {item.seq for item in items if type(item) is RecalledItem}
+    for block in [item for item in before if type(item) is RecalledItem and item.sources]:
         if block.is_notes_block() or (block.seq in asked and not without(block.quoted, visible)):
             new = with_block(new, block)
     return without_stale_blocks(new) if len(new) > len(items) else new
@@ -176,7 +171,7 @@ def unread_block(items: Sequence[Item]) -> Item | None:
     it yet."""
     said = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
     question, block = next(said, None), next(said, None)
-    if question is None or block is None or block.kind != RECALLED:
+    if question is None or type(block) is not RecalledItem:
         return None
     return block if question.is_message(block.seq) else None
 
@@ -184,19 +179,26 @@ def unread_block(items: Sequence[Item]) -> Item | None:
 def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
     """The items without the blocks that have lost their question, or that quote a message which has
     returned. Notes need some message of a user or a model."""
-    live = {item.seq for item in items if item.kind == LIVE}
-    valid = {
+    live = {item.seq for item in items if type(item) is MessageItem}
+    valid: set[Item] = {
         item
         for item, following in pairwise(items)
-        if item.kind == RECALLED
+        if type(item) is RecalledItem
         and following.is_message(item.seq)
         and live.isdisjoint(quoted_seqs(item))
     }
-    if any(item.kind in (LIVE, SUMMARY) and item.role not in SYSTEM_ROLES for item in items):
-        valid.update(filter(Item.is_notes_block, items))
-    return [item for item in items if item.kind != RECALLED or item in valid]
+    if any(
+        type(item) in (MessageItem, SummaryItem) and item.role not in SYSTEM_ROLES for item in items
+    ):
+        valid.update([item for item in items if item.is_notes_block()])
+    return [item for item in items if type(item) is not RecalledItem or item in valid]
 
 
-def quoted_seqs(item: Item) -> list[int]:
-    """The messages that a block quotes, ascending. Other items quote none."""
+def quoted_seqs(item: RecalledItem) -> list[int]:
+    """The messages that a block quotes, ascending."""
     return [seq for first, last in item.quoted for seq in range(first, last + 1)]
+
+
+def source_ids(item: Item) -> list[str]:
+    """The ids of the other contexts that a block quotes. Other items quote none."""
+    return [source for source, _ in item.sources] if type(item) is RecalledItem else []

@@ -9,23 +9,20 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from context_windows.messages.parts import PartInfo
-from context_windows.window.items import (
-    LIST,
-    LIVE,
-    MARKER,
-    RECALLED,
-    Info,
-    Item,
+from context_windows.window.items import Info, Item, MessageItem, edited, live_item
+from context_windows.window.lists import ListEntry
+from context_windows.window.ranges import Range, merged
+from context_windows.window.synthetic_items import (
+    ListItem,
+    MarkerItem,
+    RecalledItem,
     Sources,
-    edited,
+    SummaryItem,
     list_item,
-    live_item,
     marker_item,
     stored_block,
     stored_summary,
 )
-from context_windows.window.lists import ListEntry
-from context_windows.window.ranges import Range, merged
 
 BodyWithInfo = tuple[bytes, Info]
 """(body as JSON, decoded info) of a message of the history."""
@@ -39,7 +36,7 @@ class Unchanged(msgspec.Struct, array_like=True, tag=0, forbid_unknown_fields=Tr
 
 
 class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
-    """A message that is pinned, or that differs from the one in the history; see `Item`."""
+    """A message that is pinned, or that differs from the one in the history; see `MessageItem`."""
 
     seq: int
     pinned: bool
@@ -124,8 +121,9 @@ def add_extents(extents: list[Extent], items: Iterable[Item]) -> None:
     last = extents[-1] if extents else None
     for item in items:
         # An edited message never has its original body, so most items need no further check.
-        is_unchanged = item.body is item.original and not item.pinned
-        if item.kind == LIVE and (is_unchanged or not item.is_edited()):
+        if type(item) is MessageItem and (
+            (item.body is item.original and not item.pinned) or not item.is_edited()
+        ):
             seq = item.seq
             if type(last) is Unchanged and last.last == seq - 1:
                 last.last = seq
@@ -138,7 +136,7 @@ def add_extents(extents: list[Extent], items: Iterable[Item]) -> None:
 
 def _to_extent(item: Item) -> Extent:
     """The extent of an item that needs one of its own."""
-    if item.kind == LIVE:
+    if type(item) is MessageItem:
         return Edited(
             item.seq,
             item.pinned,
@@ -150,12 +148,13 @@ def _to_extent(item: Item) -> Extent:
             item.stripped,
             () if item.counts is None else tuple([part.bare_tokens for part in item.parts]),
         )
-    if item.kind == LIST:
+    if type(item) is ListItem:
         return Listed(item.entries)
-    if item.kind == MARKER:
+    if type(item) is MarkerItem:
         return Marker(item.seq, item.call_id)
-    if item.kind == RECALLED:
+    if type(item) is RecalledItem:
         return Recalled(item.seq, item.body, item.tokens, item.quoted, item.origin, item.sources)
+    assert type(item) is SummaryItem
     return Summary(
         item.seq, item.to_seq, item.body, item.role, item.tokens, item.parts, item.origin
     )

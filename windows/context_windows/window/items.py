@@ -1,4 +1,6 @@
-"""The items of a window: messages, edited messages, summaries, and markers for missing results.
+"""The items of a window: what all kinds share, and the item for a message of the history.
+
+The other kinds are in `synthetic_items`.
 
 Invariants: an item in a window never changes (an edit makes a new item); `tokens` is the cost of
 its parts plus its overhead.
@@ -7,7 +9,7 @@ its parts plus its overhead.
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any
+from typing import Any, ClassVar, final
 
 import msgspec
 from msgspec.structs import replace
@@ -21,30 +23,12 @@ from context_windows.messages.parts import (
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
-    TEXT,
     PartInfo,
-    marker_part,
     saved_tokens,
     shown_part,
     with_compressed,
     with_placeholder,
 )
-from context_windows.window.lists import ListEntry, list_text, list_tokens
-
-LIVE, SUMMARY, MARKER = range(3)
-"""A message of the history; an item that a rewrite put in place of others; the replacement for a
-result that never came."""
-
-RECALLED = 3
-"""A block that quotes earlier messages for the question behind it; see `blocks`. One with seq 0 has
-notes from other contexts, for all questions."""
-
-Sources = tuple[tuple[str, tuple[int, ...]], ...]
-"""The ids of other contexts, each with ascending seqs of its messages."""
-
-LIST = 4
-"""The list of what remains of messages that have left; see `lists`. It has seq 0, and counts with
-the pinned prefix."""
 
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
@@ -55,10 +39,6 @@ PLACEHOLDER_TOKENS = 72
 """The cost of a cleared result, revision 1. It is an upper bound for the compact JSON of a result
 with `PLACEHOLDER_TEXT`, any seq, and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
 cl100k_base, including the AI SDK's longer form (measured: at most 72)."""
-
-MARKER_TOKENS = 64
-"""The cost of a marker with its message overhead, revision 1 (measured with the same ids: at most
-54 + 4)."""
 
 FILE_WEIGHT_DIVISOR = 16
 """The base64 of stored files counts with this share in the size of a window, revision 1. It is
@@ -71,93 +51,50 @@ _LINKING = frozenset({CALL, RESULT, CALL_AND_RESULT, REASONING, PROVIDER_SUMMARY
 
 
 class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
-    """One item of a window. Use the functions below to create items: they set the derived fields.
-    Items are compared by identity."""
+    """One item of a window. Create items with functions such as `live_item`: they set the derived
+    fields. Items are compared by identity.
 
-    kind: int
+    Each kind is a final class. Test for it with `type(item) is MessageItem`: `isinstance` is slow
+    for a struct of another class."""
+
+    kind: ClassVar[int]
+    """The number of the class in replicated commands, so it must not change."""
+
     seq: int
-    """The seq of a message; for a summary the first seq that it covers (0 if none); for a marker
-    the seq of its call; for a block the seq of its question."""
+    """The item's position in the history: the first message that it belongs to; 0 if none."""
+    to_seq: int
+    """The last message that it belongs to. Only a summary belongs to several."""
     role: str
     body: bytes
     """The item's JSON object."""
     tokens: int
     parts: tuple[PartInfo, ...]
-    to_seq: int
-    """The last seq that the item stands for."""
-    original: bytes
-    """The JSON object as the history has it."""
     is_plain: bool
     """Whether no part can link the item to another one."""
     in_prefix_itself: bool
     """Whether the item itself belongs to the pinned prefix, not only through its unit (W3): a
     pinned message, a system message at the beginning, or one of a whole replacement."""
-    pinned: bool = False
-    skipped: tuple[int, ...] = ()
-    """Positions of parts that are left out."""
-    cleared: tuple[int, ...] = ()
-    """Positions of parts whose result is replaced by a placeholder."""
-    counts: tuple[int, ...] | None = None
-    """Part costs from a recount, which replace the first ones."""
-    origin: tuple[int, int] = (0, 0)
-    """For a summary: the version of its rewrite, and its position in the replacement. For a block:
-    the version of its append, and 0."""
-    call_id: str = ""
-    """For a marker."""
-    is_prompt: bool = False
-    """See `Info`."""
-    cuts: tuple[tuple[int, int], ...] = ()
-    """Positions of the parts that have lost their middle, each with the depth of its cut."""
-    stripped: tuple[int, ...] = ()
-    """Positions of parts whose media is replaced by a note."""
-    file_weight: int = 0
+    file_weight: int
     """What its stored files add to the size of a window, in bytes."""
-    quoted: tuple[tuple[int, int], ...] = ()
-    """For a block: its messages, as ascending ranges."""
-    entries: tuple[ListEntry, ...] = ()
-    """Of the list."""
-    precedes: int = 0
-    """See `Info`."""
-    sources: Sources = ()
-    """For a block: what it quotes of other contexts."""
-
-    def info(self) -> "Info":
-        """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
-        tokens = self.tokens + saved_tokens(self.parts)
-        return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
-        return self.seq == seq and self.kind == LIVE
+        return False
 
     def is_notes_block(self) -> bool:
-        return self.kind == RECALLED and not self.seq
+        return False
 
-    def is_edited(self) -> bool:
-        """Whether a live item differs from the message in the history. Its record entry then
-        contains the edits."""
-        return self.pinned or self.is_changed()
+    def is_question(self) -> bool:
+        """Whether the item is a message that a user has written, or the block before one."""
+        return False
 
-    def is_changed(self) -> bool:
-        """Whether a live item has other parts or costs than the message in the history."""
-        edits = self.skipped or self.cleared or self.cuts or self.stripped
-        return bool(edits) or self.counts is not None
-
-    def part_tokens(self, part: int) -> int:
-        """The cost of the part at this position, with its edits."""
-        depth = next((depth for position, depth in self.cuts if position == part), 0)
-        edits = part in self.cleared, depth, part in self.stripped
-        return cost(self.parts[part], *edits)
+    def unedited_body(self) -> bytes:
+        """The item's JSON object before any edit of its parts."""
+        return self.body
 
     def active_parts(self) -> Iterable[tuple[int, PartInfo]]:
         """The parts that are still in the item, with their positions."""
-        if not self.skipped:
-            return enumerate(self.parts)
-        return (
-            (position, part)
-            for position, part in enumerate(self.parts)
-            if position not in self.skipped
-        )
+        return enumerate(self.parts)
 
     def has_links(self) -> bool:
         """Whether the item has a call or a result."""
@@ -188,25 +125,92 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return not self.is_plain and self._has_only(RESULT)
 
     def _has_only(self, kind: int) -> bool:
-        if not self.skipped and (first := self.parts[0]).kind != kind and not first.blank:
-            return False  # The usual case. It halves the time to link a window.
         for _, part in self.active_parts():
             if part.kind != kind and not part.is_unseen():
                 return False
         return True
 
-    def is_question(self) -> bool:
-        """Whether the item is a message that a user has written, or the block before one."""
-        return self.role == "user" and self.kind in (LIVE, RECALLED) and not self.is_results_alone()
-
     def is_blank(self) -> bool:
         """Whether no part is left that a model gets. A window has no such items."""
-        if self.parts and not self.skipped and not self.parts[0].blank:
-            return False
         return all(part.is_unseen() for _, part in self.active_parts())
 
 
-def _is_plain(parts: tuple[PartInfo, ...]) -> bool:
+@final
+class MessageItem(Item, frozen=True):
+    """Message `seq` of the history, with its edits."""
+
+    kind: ClassVar[int] = 0
+
+    original: bytes
+    """The JSON object as the history has it."""
+    is_prompt: bool
+    """See `Info`."""
+    precedes: int
+    """See `Info`."""
+    pinned: bool
+    skipped: tuple[int, ...] = ()
+    """Positions of parts that are left out."""
+    cleared: tuple[int, ...] = ()
+    """Positions of parts whose result is replaced by a placeholder."""
+    counts: tuple[int, ...] | None = None
+    """Part costs from a recount, which replace the first ones."""
+    cuts: tuple[tuple[int, int], ...] = ()
+    """Positions of the parts that have lost their middle, each with the depth of its cut."""
+    stripped: tuple[int, ...] = ()
+    """Positions of parts whose media is replaced by a note."""
+
+    def info(self) -> "Info":
+        """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
+        tokens = self.tokens + saved_tokens(self.parts)
+        return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
+
+    def is_message(self, seq: int) -> bool:
+        return self.seq == seq
+
+    def is_question(self) -> bool:
+        return self.role == "user" and not self.is_results_alone()
+
+    def unedited_body(self) -> bytes:
+        return self.original
+
+    def is_edited(self) -> bool:
+        """Whether the item differs from the message in the history. Its record entry then
+        contains the edits."""
+        return self.pinned or self.is_changed()
+
+    def is_changed(self) -> bool:
+        """Whether the item has other parts or costs than the message in the history."""
+        edits = self.skipped or self.cleared or self.cuts or self.stripped
+        return bool(edits) or self.counts is not None
+
+    def part_tokens(self, part: int) -> int:
+        """The cost of the part at this position, with its edits."""
+        depth = next((depth for position, depth in self.cuts if position == part), 0)
+        edits = part in self.cleared, depth, part in self.stripped
+        return cost(self.parts[part], *edits)
+
+    def active_parts(self) -> Iterable[tuple[int, PartInfo]]:
+        if not self.skipped:
+            return enumerate(self.parts)
+        return (
+            (position, part)
+            for position, part in enumerate(self.parts)
+            if position not in self.skipped
+        )
+
+    def _has_only(self, kind: int) -> bool:
+        if not self.skipped and (first := self.parts[0]).kind != kind and not first.blank:
+            return False  # The usual case. It halves the time to link a window.
+        return Item._has_only(self, kind)
+
+    def is_blank(self) -> bool:
+        if self.parts and not self.skipped and not self.parts[0].blank:
+            return False
+        return Item.is_blank(self)
+
+
+def are_plain(parts: tuple[PartInfo, ...]) -> bool:
+    """Whether none of the parts can link its item to another one."""
     for part in parts:  # noqa: SIM110 - a loop costs half of any() here, on every append
         if part.kind in _LINKING:
             return False
@@ -251,7 +255,7 @@ def are_alone(infos: Iterable[Info]) -> bool:
     it has no links, and something for a model."""
     for info in infos:
         parts = info.parts
-        if not parts or parts[0].blank or info.precedes or not _is_plain(parts):
+        if not parts or parts[0].blank or info.precedes or not are_plain(parts):
             return False
     return True
 
@@ -284,43 +288,48 @@ def _second_text(second: int) -> str:
 _MILLISECONDS = tuple(f".{millisecond:03d}Z" for millisecond in range(1000))
 
 
-def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Item:
+def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> MessageItem:
     """The item for an unchanged message."""
     parts, is_prompt = info.parts, info.is_prompt
-    is_plain = _is_plain(parts)
+    is_plain = are_plain(parts)
     shown, tokens = body, info.tokens
     if not is_plain and any(
         (part.blank and part.kind == RESULT) or part.compressed for part in parts
     ):
         tokens -= saved_tokens(parts)
         shown = _edited_body(with_compressed(msgspec.json.decode(body), parts), (), (), tokens)
-    return Item(
-        LIVE,
+    return MessageItem(
+        seq,
         seq,
         info.role,
         shown,
         tokens,
         parts,
-        seq,
-        body,
         is_plain,
         pinned or is_prompt,
+        weigh_files(shown) if may_have_files(shown) else 0,
+        body,
+        is_prompt,
+        info.precedes,
         pinned,
-        is_prompt=is_prompt,
-        file_weight=_file_weight(shown) if may_have_files(shown) else 0,
-        precedes=info.precedes,
     )
 
 
-def _file_weight(body: bytes) -> int:
+def weigh_files(body: bytes) -> int:
+    """The `file_weight` of an item with this body."""
     keys = file_keys([body])
     return inline_bytes(body, keys) // FILE_WEIGHT_DIVISOR if keys else 0
 
 
-def position_after(items: Sequence[Item], seq: int) -> int:
-    """The position of the first item that is later than message `seq`; the end if none is."""
-    later = (at for at, item in enumerate(items) if item.seq > seq and item.kind != MARKER)
-    return next(later, len(items))
+def message_items(items: Iterable[Item]) -> list[MessageItem]:
+    """The items that are messages of the history, in order."""
+    return [item for item in items if type(item) is MessageItem]
+
+
+def as_message(item: Item) -> MessageItem:
+    """The same item, for a caller that knows it to be a message."""
+    assert type(item) is MessageItem
+    return item
 
 
 def window_bytes(items: Iterable[Item]) -> int:
@@ -329,7 +338,7 @@ def window_bytes(items: Iterable[Item]) -> int:
 
 
 def edited(
-    item: Item,
+    item: MessageItem,
     *,
     skipped: Iterable[int] = (),
     cleared: Iterable[int] = (),
@@ -339,8 +348,8 @@ def edited(
     cut_tokens: Sequence[tuple[int, ...]] = (),
     bare_tokens: Sequence[int] = (),
     pinned: bool | None = None,
-) -> Item:
-    """A copy of a live item with further edits: parts at `skipped` are left out, results at
+) -> MessageItem:
+    """A copy of the item with further edits: parts at `skipped` are left out, results at
     `cleared` are replaced by a placeholder, parts at `stripped` lose their media, and `cuts` gives
     parts a new depth, unless they have another edit. `counts`, `cut_tokens` and
     `bare_tokens` are new costs by position. The result depends only on the message in the history
@@ -383,7 +392,7 @@ def edited(
         body=body,
         tokens=tokens,
         parts=parts,
-        is_plain=_is_plain(tuple(info for at, info in enumerate(parts) if at not in skip)),
+        is_plain=are_plain(tuple(info for at, info in enumerate(parts) if at not in skip)),
         in_prefix_itself=in_prefix,
         pinned=pin,
         skipped=skip,
@@ -391,7 +400,7 @@ def edited(
         counts=new_counts,
         cuts=cut,
         stripped=bare,
-        file_weight=_file_weight(body),
+        file_weight=weigh_files(body),
     )
 
 
@@ -446,109 +455,3 @@ def _edited_body(
         if position not in skip
     ]
     return _json.encode({**full, "parts": parts, "token_count": tokens})
-
-
-def own_body(role: str, part: Mapping[str, Any], metadata: Mapping[str, Any], tokens: int) -> bytes:
-    """The JSON of an item that the store has written itself. It has no seq."""
-    return _json.encode(
-        {"seq": None, "role": role, "parts": [part], "metadata": metadata, "token_count": tokens}
-    )
-
-
-def marker_item(call_seq: int, call_id: str) -> Item:
-    """The replacement for the missing result of the call `call_id` in message `call_seq`. Providers
-    refuse a call without a result (W2)."""
-    part = marker_part(call_id)
-    info = PartInfo(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
-    body = own_body("tool", part, {"marker": True}, MARKER_TOKENS)
-    return Item(
-        MARKER,
-        call_seq,
-        "tool",
-        body,
-        MARKER_TOKENS,
-        (info,),
-        call_seq,
-        body,
-        False,
-        False,
-        call_id=call_id,
-    )
-
-
-def list_item(entries: tuple[ListEntry, ...]) -> Item:
-    """The item with these entries."""
-    kinds = {"notes" if each.is_note else "identifiers" for each in entries if each.is_shown}
-    text, tokens = list_text(entries), list_tokens(entries)
-    metadata = dict.fromkeys(sorted(kinds), True)
-    body = own_body("user", {"type": "text", "text": text}, metadata, tokens)
-    parts = (PartInfo(TEXT, "text", tokens - MESSAGE_OVERHEAD_TOKENS),)
-    return Item(LIST, 0, "user", body, tokens, parts, 0, body, True, True, entries=entries)
-
-
-def summary_item(
-    covers: tuple[int, int],
-    prepared_fields: bytes,
-    role: str,
-    tokens: int,
-    parts: tuple[PartInfo, ...],
-    origin: tuple[int, int],
-) -> Item:
-    """An item that a rewrite puts in place of the messages `covers` (inclusive; (0, 0) for none).
-    `origin` is the version of the rewrite and the position in the replacement."""
-    body = b'{"seq":null,"covers":[%d,%d],%b}' % (*covers, prepared_fields)
-    return stored_summary(covers, body, role, tokens, parts, origin)
-
-
-def stored_summary(
-    covers: tuple[int, int],
-    body: bytes,
-    role: str,
-    tokens: int,
-    parts: tuple[PartInfo, ...],
-    origin: tuple[int, int],
-) -> Item:
-    """The item for a summary in a record."""
-    in_prefix = role in SYSTEM_ROLES
-    first, last = covers
-    return Item(
-        SUMMARY,
-        first,
-        role,
-        body,
-        tokens,
-        parts,
-        last,
-        body,
-        _is_plain(parts),
-        in_prefix,
-        origin=origin,
-        file_weight=_file_weight(body),
-    )
-
-
-def stored_block(
-    seq: int,
-    body: bytes,
-    tokens: int,
-    quoted: tuple[tuple[int, int], ...],
-    origin: tuple[int, int],
-    sources: Sources,
-) -> Item:
-    """The item for the block of the question `seq`."""
-    parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
-    return Item(
-        RECALLED, seq, "user", body, tokens, parts, seq, body, True, False,
-        origin=origin, quoted=quoted, sources=sources,
-    )  # fmt: skip
-
-
-def recounted_summary(item: Item, counts: tuple[int, ...]) -> Item:
-    """A summary or a block with new part costs."""
-    tokens = MESSAGE_OVERHEAD_TOKENS + sum(counts) if any(counts) else 0
-    body = _json.encode({**msgspec.json.decode(item.body), "token_count": tokens})
-    if item.kind == RECALLED:
-        return stored_block(item.seq, body, tokens, item.quoted, item.origin, item.sources)
-    return stored_summary(
-        (item.seq, item.to_seq), body, item.role, tokens, recounted(item.parts, counts), item.origin
-    )

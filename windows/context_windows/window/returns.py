@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, PartInfo
-from context_windows.window.items import LIVE, MARKER, Item, edited
+from context_windows.window.items import Item, MessageItem, edited, message_items
+from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.units import Unit, is_undisturbed, link
 from context_windows.window.window import Window, joined
 
@@ -63,7 +64,7 @@ def _missing_calls(window: Window, messages: Sequence[HasParts]) -> list[str]:
     return [each for each in missing if each not in links.results and each not in links.open_calls]
 
 
-def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[Item]:
+def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[MessageItem]:
     """The unit that holds message `seq`, or only its call `call_id`, in window order. `around` is
     the history around it. A message with several results may hold several units."""
     items = joined(around).items
@@ -74,17 +75,17 @@ def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[Item
             if call_id:
                 break
     positions = sorted(position for unit in wanted.values() for position in unit.positions)
-    return [items[position] for position in positions if items[position].kind == LIVE]
+    return message_items(items[position] for position in positions)
 
 
 def with_unit_items(
-    items: Sequence[Item], unit: Sequence[Item], pinned_seq: int = 0
+    items: Sequence[Item], unit: Sequence[MessageItem], pinned_seq: int = 0
 ) -> list[Item] | None:
     """The items with a unit at its position in the history. It replaces the parts that are still in
     the window. None if other messages use the ids of its calls."""
     if not unit:
         return list(items)
-    pinned = {pinned_seq, *(item.seq for item in items if item.pinned)}
+    pinned = {pinned_seq, *(item.seq for item in message_items(items) if item.pinned)}
     scratch = Window()
     scratch.replace_items(edited(item, pinned=item.seq in pinned) for item in unit)
     # Waiting calls never leave the window, so the calls of this unit no longer wait.
@@ -95,7 +96,9 @@ def with_unit_items(
     first = min(item.seq for item in block)
     # Between two units, so that no result is separated from its call.
     starts = (unit.positions[0] for unit in link(rest).units)
-    later = (index for index in starts if rest[index].kind != MARKER and rest[index].seq > first)
+    later = (
+        index for index in starts if type(rest[index]) is not MarkerItem and rest[index].seq > first
+    )
     position = next(later, len(rest))
     new = [*rest[:position], *block, *rest[position:]]
     return new if is_undisturbed(items, new) else None
@@ -105,12 +108,16 @@ def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
     """The positions of those parts of `block` that are still in the window, and of the markers for
     their missing results."""
     parts = {
-        (item.seq, part) for item in block if item.kind == LIVE for part, _ in item.active_parts()
+        (item.seq, part)
+        for item in block
+        if type(item) is MessageItem
+        for part, _ in item.active_parts()
     }
     gone = {
         position
         for position, item in enumerate(items)
-        if item.kind == LIVE and any((item.seq, part) in parts for part, _ in item.active_parts())
+        if type(item) is MessageItem
+        and any((item.seq, part) in parts for part, _ in item.active_parts())
     }
     left = {id(items[position]) for position in gone}
     open_calls = [call for calls in link(items).open_calls.values() for call in calls]

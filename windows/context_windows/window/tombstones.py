@@ -7,25 +7,17 @@ every result follows its call, and only calls at the end wait (W2).
 from collections.abc import Callable, Iterable, Sequence
 
 from context_windows.messages.parts import RESULT
-from context_windows.window.items import (
-    LIST,
-    LIVE,
-    MARKER,
-    SYSTEM_ROLES,
-    Item,
-    edited,
-    marker_item,
-    position_after,
-)
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, edited
+from context_windows.window.synthetic_items import ListItem, MarkerItem, marker_item
 from context_windows.window.units import link, waiting_calls
-from context_windows.window.window import Window, joined
+from context_windows.window.window import Window, joined, position_after
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
     """The items without some messages, the reasoning that led to them and the results of their
     calls. Calls that they had answered get a marker: they must not wait again, or an app would run
     them twice."""
-    mine = {at for at, item in enumerate(items) if item.kind == LIVE and is_gone(item.seq)}
+    mine = {at for at, item in enumerate(items) if type(item) is MessageItem and is_gone(item.seq)}
     changed: dict[int, list[Item]] = {position: [] for position in mine}
     links = link(items)
     for caller, result in dict.fromkeys(links.pairs):
@@ -85,16 +77,17 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
     position = mine[-1] if mine else position_after(items, new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
     if not mine:  # The calls before it may have got their markers only from the later messages.
-        while before and before[-1].kind == MARKER:
+        while before and type(before[-1]) is MarkerItem:
             before.pop()
     return joined([*before, new, *items[position + bool(mine) :]]).items
 
 
 def _is_before(returned: Item, item: Item) -> bool:
     """A summary of the whole window begins at the seq of the system prompt."""
-    is_opening = item.kind == LIST or item.is_notes_block()
+    is_opening = type(item) is ListItem or item.is_notes_block()
     is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
-    is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not item.pinned
+    is_pinned = type(item) is MessageItem and item.pinned
+    is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not is_pinned
     return (returned.seq < item.seq and not is_prompt) or is_first
 
 
@@ -103,7 +96,7 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
     blocks: list[list[Item]] = []
     reach = -1
     for position, unit in enumerate(link(items).unit_of):
-        if position > reach and (items[position].kind != MARKER or not blocks):
+        if position > reach and (type(items[position]) is not MarkerItem or not blocks):
             blocks.append([])
         blocks[-1].append(items[position])
         reach = max(reach, unit.positions[-1])
@@ -112,7 +105,7 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
     """Joining would give such a result to an earlier call with the same id. It drops a marker."""
-    if item.kind != LIVE:
+    if type(item) is not MessageItem:
         return item
     parts = item.active_parts()
     return edited(
@@ -125,8 +118,8 @@ def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
     role = items[position].role
     for earlier in reversed(range(position)):
         item = items[earlier]
-        if item.kind == MARKER:
+        if type(item) is MarkerItem:
             continue
-        if not (item.kind == LIVE and item.role == role and item.is_reasoning_alone()):
+        if not (type(item) is MessageItem and item.role == role and item.is_reasoning_alone()):
             return
         yield earlier

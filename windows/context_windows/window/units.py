@@ -16,14 +16,11 @@ from itertools import islice
 import msgspec
 
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMARY, RESULT, PartInfo
-from context_windows.window.items import (
-    LIST,
-    LIVE,
-    MARKER,
-    SUMMARY,
-    SYSTEM_ROLES,
-    Item,
-    edited,
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, edited
+from context_windows.window.synthetic_items import (
+    ListItem,
+    MarkerItem,
+    SummaryItem,
     recounted_summary,
 )
 
@@ -57,7 +54,7 @@ class OpenCall(msgspec.Struct, eq=False):
     number: int
     """The position among all calls, in window order."""
     bond: Bond
-    marker: Item | None = None
+    marker: MarkerItem | None = None
     """The item that replaces the result, once the call has stopped waiting."""
 
 
@@ -66,9 +63,9 @@ OpenCalls = dict[str, list[OpenCall]]
 one."""
 
 
-def take_call(part: PartInfo, open_calls: OpenCalls, kind_of_item: int) -> OpenCall | None:
-    """Remove the call that a part answers from `open_calls` and return it: the latest with the
-    part's id. None if the part answers no call.
+def take_call(part: PartInfo, open_calls: OpenCalls, item: Item) -> OpenCall | None:
+    """Remove the call that a part of `item` answers from `open_calls` and return it: the latest
+    with the part's id. None if the part answers no call.
 
     A UI part continues a call that still waits. It does not answer a call with a marker: it has its
     own call, whose id may be in use again. Neither does a part of a summary, because summaries stay
@@ -80,7 +77,7 @@ def take_call(part: PartInfo, open_calls: OpenCalls, kind_of_item: int) -> OpenC
     calls = open_calls.get(part.call_id)
     if not calls:
         return None
-    if calls[-1].marker is not None and (kind_of_item != LIVE or kind == CALL_AND_RESULT):
+    if calls[-1].marker is not None and (type(item) is not MessageItem or kind == CALL_AND_RESULT):
         return None
     call = calls.pop()
     if not calls:
@@ -165,7 +162,7 @@ def link(items: Sequence[Item]) -> Links:
     reasoning: dict[str, int] = {}
     links = Links(units, unit_of, {}, [], 0, {}, {}, [], [])
     for position, item in enumerate(items):
-        unit = Unit([position], item.tokens, item.in_prefix_itself, item.kind == SUMMARY)
+        unit = Unit([position], item.tokens, item.in_prefix_itself, type(item) is SummaryItem)
         units.append(unit)
         unit_of.append(unit)
         if item.is_plain:
@@ -173,7 +170,7 @@ def link(items: Sequence[Item]) -> Links:
                 _merge(reasoning.pop(item.role), position, unit_of)
             continue
         positions[id(item)] = position
-        if item.kind == MARKER:
+        if type(item) is MarkerItem:
             call = take_waiting(item.call_id, links.open_calls)
             if call is not None:
                 call.marker = item
@@ -194,7 +191,7 @@ _NO_BOND = Bond(0, 0, False)
 
 def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) -> None:
     for part, info in item.active_parts():
-        call = take_call(info, links.open_calls, item.kind)
+        call = take_call(info, links.open_calls, item)
         earlier = None
         caller = position
         if call is not None:
@@ -342,12 +339,12 @@ def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
     said = (
         position
         for position, item in enumerate(items)
-        if item.role not in SYSTEM_ROLES and item.kind != LIST
+        if item.role not in SYSTEM_ROLES and type(item) is not ListItem
     )
     asked = (
         position
         for position, item in enumerate(items)
-        if item.role == "user" and not item.is_results_alone() and item.kind != LIST
+        if item.role == "user" and not item.is_results_alone() and type(item) is not ListItem
     )
     return [*islice(said, keep_first), *islice(asked, 1)]
 
@@ -373,9 +370,9 @@ def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, 
     for position, item in enumerate(items):
         unit = unit_of[position]
         if item.role == "user" and not item.is_results_alone():
-            if item.kind == SUMMARY:
+            if type(item) is SummaryItem:
                 last_summary = unit
-            elif item.kind == LIVE:
+            elif type(item) is MessageItem:
                 last_user = unit
                 if reach < position and unit.positions[0] == position:
                     turn += 1
@@ -388,10 +385,10 @@ def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, 
 
 def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
     """The units of the items with the highest `to_seq`, in window order."""
-    newest_seq = max([item.to_seq for item in items if item.kind != MARKER], default=-1)
+    newest_seq = max([item.to_seq for item in items if type(item) is not MarkerItem], default=-1)
     found: dict[int, Unit] = {}
     for position, item in enumerate(items):
-        if item.to_seq == newest_seq and item.kind != MARKER:
+        if item.to_seq == newest_seq and type(item) is not MarkerItem:
             found[id(unit_of[position])] = unit_of[position]
     return list(found.values())
 
@@ -417,6 +414,6 @@ def _without_cost(item: Item, parts: int) -> Item:
     if not any(part.tokens for part in item.parts[:parts]):
         return item
     counts = (*[0] * parts, *[part.tokens for part in item.parts[parts:]])
-    if item.kind == LIVE:
+    if type(item) is MessageItem:
         return edited(item, counts=counts)
-    return recounted_summary(item, counts) if item.kind == SUMMARY else item
+    return recounted_summary(item, counts) if type(item) is SummaryItem else item

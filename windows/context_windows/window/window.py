@@ -26,14 +26,14 @@ from context_windows.messages.parts import CALL, CALL_AND_RESULT, PROVIDER_SUMMA
 from context_windows.messages.rewrites import Rewrite
 from context_windows.window.extents import Extent
 from context_windows.window.items import (
-    LIVE,
-    MARKER,
     SYSTEM_ROLES,
     Item,
+    MessageItem,
+    as_message,
     edited,
-    marker_item,
     window_bytes,
 )
+from context_windows.window.synthetic_items import MarkerItem, marker_item
 from context_windows.window.units import (
     Bond,
     OpenCall,
@@ -134,7 +134,13 @@ def text_bytes(items: Sequence[Item]) -> int:
 
 def original_bytes(items: Sequence[Item]) -> int:
     """The size of the JSON that edited items keep in addition to their bodies."""
-    return sum([len(item.original) for item in items if item.original is not item.body])
+    return sum(
+        [
+            len(item.original)
+            for item in items
+            if type(item) is MessageItem and item.original is not item.body
+        ]
+    )
 
 
 @dataclass(slots=True)
@@ -225,7 +231,8 @@ class Window:
         are any, the window changed before its end. A late answer goes before its `precedes`, and
         returns its own seq.
         """
-        if item.precedes and (position := self.question_position(item.precedes)) is not None:
+        precedes = item.precedes if type(item) is MessageItem else 0
+        if precedes and (position := self.question_position(precedes)) is not None:
             later = self.recent[position:]
             self.replace_items(self.recent[:position])
             seqs = self.join(item)
@@ -233,7 +240,7 @@ class Window:
                 self.join(each)
             return (*seqs, item.seq)
         if not item.is_plain:
-            return self._join_marker(item) if item.kind == MARKER else self._join_linked(item)
+            return self._join_marker(item) if type(item) is MarkerItem else self._join_linked(item)
         self.join_plain(item)
         return ()
 
@@ -245,7 +252,8 @@ class Window:
     def join_plain(self, item: Item) -> None:
         """Add an item at the end that only preceding reasoning can link to."""
         # Most items begin with something for a model. The check saves them the call.
-        if (item.skipped or not item.parts or item.parts[0].blank) and item.is_blank():
+        has_skipped = type(item) is MessageItem and item.skipped
+        if (has_skipped or not item.parts or item.parts[0].blank) and item.is_blank():
             return
         if self.waiting and item.role not in SYSTEM_ROLES:
             self.end_waiting()
@@ -286,7 +294,7 @@ class Window:
         self.prefix_tokens += bond.tokens
         self.prefix_count += bond.count
 
-    def _join_marker(self, item: Item) -> tuple[int, ...]:
+    def _join_marker(self, item: MarkerItem) -> tuple[int, ...]:
         """Join a marker of a stored window to its waiting call. Drop it if there is none."""
         call = take_waiting(item.call_id, self.open_calls)
         if call is not None:
@@ -308,7 +316,7 @@ class Window:
         seqs: list[int] = []
         if self.unloaded.totals.count and self._may_repeat(item):
             self._load_prefix()  # the call may be unloaded
-        if item.kind == LIVE and self._may_repeat(item):
+        if type(item) is MessageItem and self._may_repeat(item):
             gone, seqs = self._replace_results(item)
         late: list[tuple[int, OpenCall]] = []
         opened: list[OpenCall] = []
@@ -319,9 +327,9 @@ class Window:
                 continue
             if info.kind == PROVIDER_SUMMARY:
                 self.is_discount_due = True
-            call = take_call(info, self.open_calls, item.kind)
+            call = take_call(info, self.open_calls, item)
             if call is None and info.kind == RESULT:
-                if item.kind == LIVE:
+                if type(item) is MessageItem:
                     # It joins the unit of a call that is no longer open.
                     self.is_stale = True
                     self._note_change()
@@ -342,7 +350,7 @@ class Window:
         if rest is not None:
             self._push_rest(rest, own, opened, bonds)
         if late:
-            self._place_late_results(item, late)
+            self._place_late_results(as_message(item), late)
         return (*seqs, *[call.item.seq for _, call in late])
 
     def _may_repeat(self, item: Item) -> bool:
@@ -363,7 +371,7 @@ class Window:
                 free[part.call_id] = max(count - 1, 0)
         return False
 
-    def _replace_results(self, item: Item) -> tuple[list[int], list[int]]:
+    def _replace_results(self, item: MessageItem) -> tuple[list[int], list[int]]:
         """Put further results of `item` in the places of earlier ones.
 
         Returns the positions of the parts that leave the item, which include results without a
@@ -401,7 +409,9 @@ class Window:
         self.recent = [
             each
             for position, old in enumerate(self.recent)
-            for each in (_split(old, changes[position]) if position in changes else (old,))
+            for each in (
+                _split(as_message(old), changes[position]) if position in changes else (old,)
+            )
         ]
         self.is_stale = True
         self._note_change()
@@ -434,7 +444,7 @@ class Window:
             self._push_linked(owner.marker, [owner.bond])
         self.waiting = 0
 
-    def _place_late_results(self, item: Item, late: list[tuple[int, OpenCall]]) -> None:
+    def _place_late_results(self, item: MessageItem, late: list[tuple[int, OpenCall]]) -> None:
         """Replace the markers of calls by their late results."""
         for part, call in late:
             marker = call.marker
@@ -556,7 +566,7 @@ class Window:
 
     def _before_markers(self, count: int) -> int:
         unloaded = self.unloaded.totals.count
-        while count > unloaded and self.recent[count - unloaded - 1].kind == MARKER:
+        while count > unloaded and type(self.recent[count - unloaded - 1]) is MarkerItem:
             count -= 1
         return count
 
@@ -625,19 +635,25 @@ def joined(items: Iterable[Item]) -> Window:
     return window
 
 
+def position_after(items: Sequence[Item], seq: int) -> int:
+    """The position of the first item that is later than message `seq`; the end if none is."""
+    later = (at for at, item in enumerate(items) if item.seq > seq and type(item) is not MarkerItem)
+    return next(later, len(items))
+
+
 def _may_leave(item: Item, part: int) -> bool:
     """Whether a further result takes the place of this one. Otherwise both stay: a `running` or
     pinned result, and a result inside a summary or a UI part."""
     info = item.parts[part]
-    return item.kind == LIVE and not item.pinned and info.kind == RESULT and info.ended
+    return type(item) is MessageItem and not item.pinned and info.kind == RESULT and info.ended
 
 
-def _only(item: Item, parts: Set[int]) -> Item:
+def _only(item: MessageItem, parts: Set[int]) -> MessageItem:
     """The item with no other parts than these."""
     return edited(item, skipped=[other for other, _ in item.active_parts() if other not in parts])
 
 
-def _split(item: Item, changes: Mapping[int, Item]) -> list[Item]:
+def _split(item: MessageItem, changes: Mapping[int, Item]) -> list[Item]:
     """The item with other items in place of some parts. The parts before, between and after them
     become items of their own, if a model gets them."""
     pieces: list[Item] = []
@@ -656,7 +672,7 @@ def _without(item: Item, gone: list[int]) -> Item | None:
     dropped."""
     if not gone:
         return item
-    if item.kind != LIVE:
+    if type(item) is not MessageItem:
         return None
     rest = edited(item, skipped=gone)
     return None if rest.is_blank() else rest

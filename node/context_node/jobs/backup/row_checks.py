@@ -41,7 +41,7 @@ from context_windows.window.extents import (
     WithBody,
     restore_items,
 )
-from context_windows.window.items import Item, info_decoder
+from context_windows.window.items import Item, info_decoder, message_items
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 NUMBER_MAX: Final = 2**53 - 1
@@ -125,7 +125,7 @@ def message_id(body: bytes) -> str | None:
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
     """The items of a window. Raises one of `MALFORMED` if its edits do not fit the messages."""
     items = restore_items(extents, messages)
-    for item in items:
+    for item in message_items(items):
         edited = *item.skipped, *item.cleared, *item.stripped
         if any(at >= len(item.parts) for at in edited):
             raise LookupError(f"message {item.seq} lacks an edited part")

@@ -58,14 +58,14 @@ from context_windows.preparation.histories import History
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import (
-    LIVE,
-    SUMMARY,
     SYSTEM_ROLES,
     Item,
+    MessageItem,
     info_decoder,
 )
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import SummaryItem
 
 REPLAYED_MAX = 10_000
 """Maximum number of messages that a policy is tried on, the newest of a conversation."""
@@ -307,7 +307,9 @@ def _trial(
         preamble=preamble,
     )
     leaves = without(_messages(items), _messages(trial.window.items))
-    covered = merged((item.seq, item.to_seq) for item in trial.window.items if item.kind == SUMMARY)
+    covered = merged(
+        (item.seq, item.to_seq) for item in trial.window.items if type(item) is SummaryItem
+    )
     return TrialResult(
         used_tokens=metadata.used_tokens,
         over_budget=metadata.over_budget,
@@ -321,4 +323,4 @@ def _trial(
 
 def _messages(items: Iterable[Item]) -> list[Range]:
     """The messages of a window, as ascending ranges."""
-    return merged((item.seq, item.seq) for item in items if item.kind == LIVE)
+    return merged((item.seq, item.seq) for item in items if type(item) is MessageItem)

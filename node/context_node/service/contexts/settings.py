@@ -60,8 +60,8 @@ from context_windows.messages.parts import encode_json
 from context_windows.models.catalog import model_named
 from context_windows.preparation.costs import defers
 from context_windows.tokens import find_rates
-from context_windows.window.items import MARKER
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 NO_CHANGE = PutContext()
@@ -250,7 +250,7 @@ class ContextSettings:
         await replica.load_window(context.id)
         context = require_context(replica, context.id)
         window, recounts = context.window.copy(), None
-        items = [item for item in window.items if item.kind != MARKER]
+        items = [item for item in window.items if type(item) is not MarkerItem]
         counting = items, config.tokenizer, config.model, tools, not replaces_counts
         needs_refill = may_refill and (meta.window.trimmed_for or await _exceeds(window, plan))
         if is_recounted and not needs_refill:

@@ -38,10 +38,11 @@ from context_windows.compaction.limits import limits_of
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_windows.messages.parts import RESULT
 from context_windows.window.extents import Extent, held_ranges, restore_items, to_extents
-from context_windows.window.items import LIVE, MARKER, Item, edited, info_encoder, recent_info
+from context_windows.window.items import Item, MessageItem, edited, info_encoder, recent_info
 from context_windows.window.preambles import Preamble
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.returns import CALL_REACH, CALLS_MAX, UNIT_REACH
+from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
@@ -196,7 +197,7 @@ class WindowLoader:
         rows = {row.seq: row for row in window.messages}
         if pins != pinned_seqs(extents):
             items = _with_pins(await _items_at(extents, rows), pins)
-            for pin in sorted(pins - {item.seq for item in items if item.kind == LIVE}):
+            for pin in sorted(pins - {item.seq for item in items if type(item) is MessageItem}):
                 await replica.stored()
                 unit = await self.unit(replica, context, branch, pin)
                 rows.update((row.seq, StoredMessage(row.seq, row.body, row.info)) for row in unit)
@@ -243,7 +244,8 @@ class WindowLoader:
         old = [
             item
             for item in items
-            if item.kind != MARKER and (item.kind != LIVE or item.seq <= meta.history.recounted_seq)
+            if type(item) is not MarkerItem
+            and (type(item) is not MessageItem or item.seq <= meta.history.recounted_seq)
         ]
         if not meta.history.recounted_seq or not old:
             return ()
@@ -296,7 +298,7 @@ def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
     """The items with exactly these messages pinned. A pin belongs to a message, on any branch."""
     return [
         edited(item, pinned=not item.pinned)
-        if item.kind == LIVE and item.pinned != (item.seq in pins)
+        if type(item) is MessageItem and item.pinned != (item.seq in pins)
         else item
         for item in items
     ]

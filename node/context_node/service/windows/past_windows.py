@@ -49,14 +49,9 @@ from context_windows.window.extents import (
     restore_items,
     to_extents,
 )
-from context_windows.window.items import (
-    SUMMARY,
-    are_alone,
-    info_decoder,
-    live_item,
-    recent_info,
-)
+from context_windows.window.items import are_alone, info_decoder, live_item, recent_info
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.tombstones import (
     mark_erased_results,
     with_returned,
@@ -469,7 +464,7 @@ def _with_later(
             for item in items
             if not (
                 any(new.first <= item.to_seq and item.seq <= new.last for new in summaries)
-                if item.kind == SUMMARY
+                if type(item) is SummaryItem
                 else item.seq in covered
             )
         ]

@@ -66,8 +66,9 @@ from context_windows.errors import Unprocessable
 from context_windows.messages.rewrites import Rewrite
 from context_windows.models.catalog import model_named
 from context_windows.models.names import plain_name
-from context_windows.window.items import FILE_WEIGHT_DIVISOR, MARKER, Item
+from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
@@ -623,10 +624,11 @@ def _is_own(config: Config, model: str) -> bool:
 async def _recounted(
     items: Sequence[Item], wanted: Defaults, preamble: Preamble, preparer: MessagePreparer
 ) -> list[Item]:
-    counted = [item for item in items if item.kind != MARKER]
+    counted = [item for item in items if type(item) is not MarkerItem]
     recounts = iter(await preparer.recount(counted, wanted.tokenizer, wanted.model, preamble.tools))
     return await in_slices(
-        item if item.kind == MARKER else recounted_item(item, [next(recounts)]) for item in items
+        item if type(item) is MarkerItem else recounted_item(item, [next(recounts)])
+        for item in items
     )
 
 

@@ -58,16 +58,18 @@ from context_windows.messages.rewrites import is_overtaken
 from context_windows.messages.texts import said_text
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import (
-    MARKER,
     SYSTEM_ROLES,
     Info,
     Item,
+    MessageItem,
     info_decoder,
     info_encoder,
     live_item,
+    message_items,
     timestamp,
 )
 from context_windows.window.returns import missing_calls
+from context_windows.window.synthetic_items import MarkerItem, list_entries
 from context_windows.window.tombstones import with_revision
 from context_windows.window.units import link
 from context_windows.window.window import Window
@@ -244,14 +246,14 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
     if is_at_end:
         window.unload_closed(seq)  # the message and its unit remain as `recent`
     items = window.recent if is_at_end else window.items if is_visible else ()
-    own = [item for item in items if item.is_message(seq)]
+    own = [item for item in message_items(items) if item.seq == seq]
     # A message that a compaction has removed does not return. One that the window lacks without a
     # rewrite has never been in it: it had only results without a call.
     is_blank = is_visible and (
         info.first_version > window.rewritten_version
         or all(part.is_unseen() for part in info.parts)
     )
-    is_listed = any(entry.seq == seq for item in items for entry in item.entries)
+    is_listed = any(entry.seq == seq for entry in list_entries(items))
     rest, is_rewritten = without_message(window, seq) if is_at_end else (window, False)
     former = Former(
         row=row,
@@ -389,7 +391,7 @@ def _add_messages(
     command: AppendMessages,
     former: Former | None,
     late: list[int],
-) -> list[Item]:
+) -> list[MessageItem]:
     """Add the messages to the history and the window. Extends `late` by calls that get a late
     result, and by late answers."""
     meta, window, items = context.meta, context.window, []
@@ -447,7 +449,7 @@ def _mark_changes(
 def _note_extension(
     state: ShardState,
     context: Context,
-    added: list[Item],
+    added: list[MessageItem],
     items_before: int,
     former: Former | None,
     needs_record: bool,
@@ -475,7 +477,7 @@ def _record_message(
     message: PreparedMessage,
     former: Former | None,
     precedes: int,
-) -> Item:
+) -> MessageItem:
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
     if former is None:
@@ -613,7 +615,7 @@ class _Revision(msgspec.Struct):
 _revisions = msgspec.json.Decoder(_Revision)
 
 
-def read_thinking(window: Window, own: Sequence[Item], row: IdRow) -> Thinking:
+def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
     """The `Thinking` of the open message with this row. `own` are its items in the window."""
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
@@ -641,7 +643,9 @@ def without_message(window: Window, seq: int) -> tuple[Window, bool]:
         new.settle()
     else:
         later = [
-            item for item in items[before:] if item.kind != MARKER and not item.is_message(seq)
+            item
+            for item in items[before:]
+            if type(item) is not MarkerItem and not item.is_message(seq)
         ]
         new = window.with_recent([*items[:before], *later])
     # Markers that a rewrite left at the end of the stable prefix leave with the message too.

@@ -12,7 +12,7 @@ from context_node.state.shard.context import ArchivePosition, Context, rowid
 from context_node.state.shard.shard_state import ShardState
 from context_windows.errors import Unprocessable
 from context_windows.window.extents import held_ranges
-from context_windows.window.items import LIVE
+from context_windows.window.items import MessageItem
 from context_windows.window.ranges import without
 
 
@@ -68,7 +68,7 @@ def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMes
     trimmed = context.meta.archive.trimmed_seq
     if not trimmed:
         return
-    held = {item.seq for item in context.window.items if item.kind == LIVE}
+    held = {item.seq for item in context.window.items if type(item) is MessageItem}
     for message in restored:
         if message.seq <= trimmed and message.seq in held:
             row = (rowid(context.ordinal, message.seq), message.body, message.info)

@@ -17,7 +17,7 @@ from context_node.state.shard.message_ids import find_revision, with_delta
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_node.state.shard.splices import spliced
-from context_windows.window.items import info_decoder, info_encoder
+from context_windows.window.items import info_decoder, info_encoder, message_items
 
 
 def check_base(
@@ -93,7 +93,8 @@ def count_cuts(state: ShardState, command: CountCuts) -> None:
     state.touch(context)
     window.unload_closed(opened.seq)
     # A recount has given an item costs of its own.
-    own = [item for item in window.recent if item.is_message(opened.seq) and item.counts is None]
+    messages = message_items(window.recent)
+    own = [item for item in messages if item.seq == opened.seq and item.counts is None]
     costs, counted = ([part.tokens for part in parts] for parts in (info.parts, command.parts))
     if costs != counted or any(item.cuts for item in own):
         return

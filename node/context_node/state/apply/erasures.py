@@ -49,15 +49,9 @@ from context_windows.window.extents import (
     restore_items,
     to_extents,
 )
-from context_windows.window.items import (
-    LIVE,
-    MARKER,
-    SUMMARY,
-    SYSTEM_ROLES,
-    Item,
-    info_decoder,
-)
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, info_decoder
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import MarkerItem, SummaryItem
 from context_windows.window.tombstones import with_returned, without_messages
 from context_windows.window.window import joined
 
@@ -168,7 +162,9 @@ def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
         item.role == "user" and not item.is_results_alone() and not item.is_message(scope.seq)
         for item in without_lists(without_blocks(context.window.items))
     ):  # The window would have no question.
-        present = [(item.seq, item.to_seq) for item in context.window.items if item.kind != MARKER]
+        present = [
+            (item.seq, item.to_seq) for item in context.window.items if type(item) is not MarkerItem
+        ]
         ranges = merged([*ranges, *without([(1, scope.seq)], merged(present))])
     return [each for first, last in ranges for each in branch.between(first, last)]
 
@@ -214,13 +210,18 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
         return []
-    counted = {(item.kind, item.seq, item.origin, item.tokens) for item in context.window.items}
+    counted = set(map(_count_key, context.window.items))
     return [
         item
         for item in items
-        if (item.kind == SUMMARY or (item.kind == LIVE and item.seq <= recounted_seq))
-        and (item.kind, item.seq, item.origin, item.tokens) not in counted
+        if (type(item) is SummaryItem or (type(item) is MessageItem and item.seq <= recounted_seq))
+        and _count_key(item) not in counted
     ]
+
+
+def _count_key(item: Item) -> tuple[object, ...]:
+    """Equal for two items that are the same message or summary at the same cost."""
+    return type(item), item.seq, item.tokens, item.origin if type(item) is SummaryItem else None
 
 
 def past_records(
@@ -300,7 +301,7 @@ def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) 
 
 
 def _has_system_summary(items: Sequence[Item]) -> bool:
-    return any(item.kind != LIVE and item.role in SYSTEM_ROLES for item in items)
+    return any(type(item) is not MessageItem and item.role in SYSTEM_ROLES for item in items)
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:

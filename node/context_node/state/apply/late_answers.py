@@ -7,7 +7,8 @@ has not read B, so the window is A, the answer, B. The history keeps the order o
 import msgspec
 
 from context_node.state.shard.context import Context, ContextMeta
-from context_windows.window.items import LIVE, MARKER, SYSTEM_ROLES
+from context_windows.window.items import SYSTEM_ROLES, MessageItem
+from context_windows.window.synthetic_items import MarkerItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
@@ -31,7 +32,9 @@ def later_question(context: Context, window_version: int, first_seq: int) -> int
     # window that they read did not wait for an answer.
     said = (item for item in reversed(window.items[:position]) if item.role not in SYSTEM_ROLES)
     last = next(said, None)
-    if last is None or last.kind not in (LIVE, MARKER):
+    if type(last) is MarkerItem:
+        return seq  # It stands for a result, which waits for an answer.
+    if type(last) is not MessageItem:
         return 0
     if last.role != "assistant" or last.has_links() or last.precedes == seq:
         return seq

@@ -50,7 +50,7 @@ from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
 from context_windows.compaction.plan import NOTHING, compact
 from context_windows.errors import Unprocessable
-from context_windows.window.items import LIVE
+from context_windows.window.items import MessageItem
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.returns import UNIT_REACH
 
@@ -170,7 +170,7 @@ def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history.tokens = context.window.tokens
     for item in context.window.items:  # The source's preview may be of another branch.
-        if item.kind == LIVE and item.role == "user" and not meta.history.preview.seq:
+        if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
     outcome = compact(context.window, state.plan(context, rules))
     state.note_rewrite(context, outcome, "fork", base_version)

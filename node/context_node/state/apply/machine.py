@@ -123,6 +123,7 @@ from context_node.state.shard.shard_state import (
     compaction_event,
 )
 from context_windows.errors import ApiError
+from context_windows.window.blocks import source_ids
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.window import Window
 
@@ -335,7 +336,7 @@ class Machine(ShardState):
     def _refill(self, context: Context, head: NewHead, window: Window, rules: Rules) -> Event:
         """Give a context the window that the leader has made for its new settings."""
         if self.leave_scope(context):
-            window.replace_items([item for item in window.items if not item.sources])
+            window.replace_items([item for item in window.items if not source_ids(item)])
         carry_out_switch(self, context, compacted_switch(self, context, head, window, rules), rules)
         self.touch(context)
         return compaction_event(context)

@@ -19,7 +19,7 @@ from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
 from context_windows.messages.parts import CALL, CALL_AND_RESULT
-from context_windows.window.items import Item, edited, info_decoder
+from context_windows.window.items import Item, as_message, edited, info_decoder, message_items
 from context_windows.window.returns import unit_items, with_unit_items
 
 
@@ -30,12 +30,14 @@ def pin(state: ShardState, command: PinMessage) -> CommandOutcome:
     meta = context.meta
     check_may_pin(meta, command.seq)
     items = context.window.items
-    own = [item for item in items if item.is_message(command.seq)]
+    own = [item for item in message_items(items) if item.seq == command.seq]
     if command.pinned and not own:
         items = _with_pinned_unit(items, command.seq, command.restored)
     elif any(item.pinned != command.pinned for item in own):
         items = [
-            edited(item, pinned=command.pinned) if item.is_message(command.seq) else item
+            edited(as_message(item), pinned=command.pinned)
+            if item.is_message(command.seq)
+            else item
             for item in items
         ]
     else:

@@ -30,7 +30,8 @@ from context_windows.window.blocks import (
     quoted_seqs,
     with_block,
 )
-from context_windows.window.items import LIVE, RECALLED, SYSTEM_ROLES, Item
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
+from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.window import Window
 
 BLOCK_SHARE_MAX = 0.75
@@ -78,7 +79,8 @@ def compact_with_recall(
     outcome, result = _compact_with_block(context, plan, candidates, question_seq)
     if shared is None:
         return outcome, result
-    new = [item for item in window.recent if item.sources and item.origin[0] == meta.version]
+    blocks = [item for item in window.recent if type(item) is RecalledItem]
+    new = [item for item in blocks if item.origin[0] == meta.version]
     if sources := sorted({source for item in new for source, _ in item.sources}):
         first_seq = meta.sharing.received_seq or question_seq
         meta.sharing = replace(meta.sharing, received_in=shared.scope, received_seq=first_seq)
@@ -123,7 +125,9 @@ def _compact_with_block(
 def _tokens_max(window: Window, plan: Plan) -> int:
     """The maximum size of a new block."""
     bare = Window()
-    bare.replace_items([at for at in window.items if at.kind != RECALLED or at.is_notes_block()])
+    bare.replace_items(
+        [at for at in window.items if type(at) is not RecalledItem or at.is_notes_block()]
+    )
     room, spare = plan.room(bare), free_tokens(bare, plan)
     if not plan.strategy.manual:
         analysis = plan.analyse(bare)
@@ -157,7 +161,7 @@ class _Choice:
         self._is_wanted = False
         self.failure = skipped("no_match")
 
-    def block(self, items: Sequence[Item], tokens_max: int) -> Item | None:
+    def block(self, items: Sequence[Item], tokens_max: int) -> RecalledItem | None:
         """The block for a window with these items."""
         candidates, shown = self._candidates, _shown_places(items)
         outside = [quote for quote in self._quotes if quote.place not in shown]
@@ -181,8 +185,8 @@ class _Choice:
 
 def _shown_places(items: Sequence[Item]) -> Set[Place]:
     """The messages that a window has, also in blocks. Notes have only some of their sentences."""
-    shown = {("", item.seq) for item in items if item.kind == LIVE}
-    for block in [item for item in items if item.kind == RECALLED and item.seq]:
+    shown = {("", item.seq) for item in items if type(item) is MessageItem}
+    for block in [item for item in items if type(item) is RecalledItem and item.seq]:
         shown.update([("", seq) for seq in quoted_seqs(block)])
         shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     return shown

@@ -6,16 +6,15 @@ import msgspec
 
 from context_node.state.shard.commands import Recount
 from context_windows.messages.parts import encode_json
-from context_windows.window.items import (
-    LIVE,
-    RECALLED,
-    SUMMARY,
-    Item,
-    edited,
+from context_windows.window.items import Item, MessageItem, edited
+from context_windows.window.lists import recounted_entries
+from context_windows.window.synthetic_items import (
+    ListItem,
+    RecalledItem,
+    SummaryItem,
     list_item,
     recounted_summary,
 )
-from context_windows.window.lists import recounted_entries
 from context_windows.window.units import discounted
 
 
@@ -36,22 +35,22 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
     """The item with its new counts. Summaries with the same seq take the counts in window order."""
-    if recounts and item.entries:
+    if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts[0].counts))
-    if not recounts or item.kind not in (LIVE, SUMMARY, RECALLED):
+    if not recounts or not isinstance(item, MessageItem | SummaryItem | RecalledItem):
         return item
     counts, cut_tokens = recounts[0].counts, recounts[0].cut_tokens
     bare_tokens = recounts[0].bare_tokens
     if len(counts) != len(item.parts) or {len(cut_tokens), len(bare_tokens)} - {0, len(counts)}:
         return item
-    if item.kind == LIVE:
+    if type(item) is MessageItem:
         return edited(item, counts=counts, cut_tokens=cut_tokens, bare_tokens=bare_tokens)
     return recounted_summary(item, recounts.pop(0).counts)
 
 
 def upper_bound(item: Item) -> Recount:
     """Counts for an item that the leader has not counted: no text has more tokens than bytes."""
-    parts = msgspec.json.decode(item.original)["parts"]
+    parts = msgspec.json.decode(item.unedited_body())["parts"]
     sizes = zip(parts, item.parts, strict=True)
     counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
     return Recount(item.kind, item.seq, counts)

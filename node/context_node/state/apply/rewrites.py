@@ -44,17 +44,16 @@ from context_windows.window.blocks import (
 )
 from context_windows.window.extents import held_ranges, to_extents
 from context_windows.window.items import (
-    LIST,
-    LIVE,
-    MARKER,
     SYSTEM_ROLES,
     Item,
+    MessageItem,
+    as_message,
     info_decoder,
     live_item,
-    position_after,
-    summary_item,
+    message_items,
 )
 from context_windows.window.ranges import Spans, merged, without
+from context_windows.window.synthetic_items import ListItem, MarkerItem, RecalledItem, summary_item
 from context_windows.window.tombstones import mark_erased_results
 from context_windows.window.units import (
     Links,
@@ -64,7 +63,7 @@ from context_windows.window.units import (
     opens_call,
     waiting_calls,
 )
-from context_windows.window.window import Window, joined
+from context_windows.window.window import Window, joined, position_after
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
@@ -86,7 +85,11 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
         gone = without(context.meta.branch.between(*covers), held_ranges(to_extents(items)))
         (hiding := hiding or Hiding()).check_room()
         hiding = hiding.with_hidden(gone, version)
-        items = [item for item in items if without(item.quoted, gone) == list(item.quoted)]
+        items = [
+            item
+            for item in items
+            if type(item) is not RecalledItem or without(item.quoted, gone) == list(item.quoted)
+        ]
     before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
     is_relisted = is_summary and plan.strategy.has_list
     # The messages of a run may have been evicted, so that its result frees no room.
@@ -119,7 +122,9 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
     context.mark_replaced(context.meta.version + 1, *covers)
     context.meta.window.trimmed_for, context.meta.window.by_hand = None, ()
     is_trimmed = bool(without(context.meta.visible().ranges, held_ranges(to_extents(window.items))))
-    is_trimmed |= any(item.cuts or item.cleared or item.stripped for item in window.items)
+    is_trimmed |= any(
+        item.cuts or item.cleared or item.stripped for item in message_items(window.items)
+    )
     return finish_rewrite(state, context, NOTHING, "rebuild", is_trimmed=is_trimmed)
 
 
@@ -207,7 +212,7 @@ def _summaries(
     *,
     may_be_system: bool,
 ) -> list[Item]:
-    summaries = []
+    summaries: list[Item] = []
     for position, message in enumerate(messages):
         if all(part.is_unseen() for part in message.parts) or is_copy_of_block(message.fields):
             continue
@@ -288,7 +293,7 @@ def _replaced_whole(
         for position in spans.positions_inside(0, through)
         if id(links.unit_of[position]) not in kept_waiting
     }
-    keeps_later = any(item.seq > through and item.kind != MARKER for item in items)
+    keeps_later = any(item.seq > through and type(item) is not MarkerItem for item in items)
     _check_self_contained(summaries, may_wait=not keeps_later)
     new = _with_new_prefix(items, links, covered, summaries, through)
     _check_undisturbed(items, new)
@@ -330,7 +335,7 @@ def _with_new_prefix(
             for position, item in enumerate(items)
             if item.role in SYSTEM_ROLES
             and item.in_prefix_itself
-            and not item.pinned
+            and not (type(item) is MessageItem and item.pinned)
             and item.seq <= through
             and len(links.unit_of[position].positions) == 1
         ]
@@ -398,10 +403,12 @@ def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> No
         )
 
 
-def restored_item(restored: StoredMessage, *, pinned: bool = False) -> Item:
+def restored_item(restored: StoredMessage, *, pinned: bool = False) -> MessageItem:
     """The item of a message that returns from the history to the window."""
     item = live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
-    return item if restored.recount is None else recounted_item(item, [restored.recount])
+    if restored.recount is None:
+        return item
+    return as_message(recounted_item(item, [restored.recount]))
 
 
 def rebuilt(
@@ -418,12 +425,12 @@ def rebuilt(
     first = {unit for unit in analysis.first if not unit.summary}
     if found := find_provider_summary(items):
         first.add(analysis.unit_of[found[0]])
-    pinned = {item.seq for item in items if item.pinned}
+    pinned = {item.seq for item in message_items(items) if item.pinned}
     kept = [
         item
         for item, unit in zip(items, analysis.unit_of, strict=True)
-        if item.kind != MARKER
-        and (item.kind != LIVE or item.seq not in fresh)
+        if type(item) is not MarkerItem
+        and (type(item) is not MessageItem or item.seq not in fresh)
         and (item.seq > through_seq or unit.in_prefix or unit.waiting or unit in first)
     ]
     added = [restored_item(restored, pinned=restored.seq in pinned) for restored in messages]
@@ -433,7 +440,9 @@ def rebuilt(
     for seq in seqs_in(without(meta.visible().between(unread, meta.last_seq), held)):
         added.append(restored_item(StoredMessage(*context.recent_row(seq))))
     # The list stays behind the item before it.
-    seqs = {item: before.seq for before, item in pairwise(items) if item.kind == LIST}
+    seqs: dict[Item, int] = {
+        item: before.seq for before, item in pairwise(items) if type(item) is ListItem
+    }
     window = joined(sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)))
     mark_erased_results(window, added)
     if window.waiting and not context.window.waiting and context.meta.history.hiding:

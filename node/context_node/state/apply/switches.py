@@ -37,8 +37,9 @@ from context_windows.window.extents import (
     held_ranges,
     restore_items,
 )
-from context_windows.window.items import LIVE, SUMMARY, Item, recent_info
+from context_windows.window.items import Item, MessageItem, recent_info
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.window import Window
 
 
@@ -158,7 +159,7 @@ def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
     return {
         item.seq: (item.original, item.info())
         for item in items
-        if item.kind == LIVE and not item.is_changed()
+        if type(item) is MessageItem and not item.is_changed()
     }
 
 
@@ -169,7 +170,9 @@ def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
 
 def told_ranges(items: Iterable[Item]) -> list[Range]:
     """The messages that a window has, or has a summary of."""
-    return merged((item.seq, item.to_seq) for item in items if item.kind in (LIVE, SUMMARY))
+    return merged(
+        (item.seq, item.to_seq) for item in items if type(item) in (MessageItem, SummaryItem)
+    )
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:

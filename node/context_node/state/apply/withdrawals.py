@@ -12,6 +12,7 @@ from context_node.state.shard.context import Context
 from context_node.state.shard.shard_state import Event, ShardState, compaction_event
 from context_node.state.shard.sharing import Withdrawal
 from context_windows.compaction.plan import NOTHING
+from context_windows.window.blocks import source_ids
 
 
 def share(state: ShardState, command: ShareContext) -> None:
@@ -51,7 +52,7 @@ def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
     """Remove the blocks. That is no activity of the context, so its retention goes on."""
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items
-    kept = [item for item in items if gone.isdisjoint([source for source, _ in item.sources])]
+    kept = [item for item in items if gone.isdisjoint(source_ids(item))]
     if len(kept) == len(items):
         return None
     context.window.replace_items(kept)

@@ -102,8 +102,8 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New part costs for the window item with this kind and seq, for all its parts, including
-    skipped ones. Recounts of summaries with the same seq apply in window order."""
+    """New part costs for the window item with this `Item.kind` and seq, for all its parts,
+    including skipped ones. Recounts of summaries with the same seq apply in window order."""
 
     kind: int
     seq: int

@@ -36,7 +36,7 @@ from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_windows.compaction.limits import Limits, limits_of
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.blocks import has_blocks, without_stale_blocks
+from context_windows.window.blocks import has_blocks, source_ids, without_stale_blocks
 from context_windows.window.extents import shared_blocks
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
@@ -331,7 +331,7 @@ class ShardState:
         meta.sharing = msgspec.structs.replace(meta.sharing, received_in=None, has_no_notes=False)
         if not shared_blocks(context.window_extents()):
             return False
-        window.replace_items([item for item in window.items if not item.sources])
+        window.replace_items([item for item in window.items if not source_ids(item)])
         return True
 
     def note_rewrite(
