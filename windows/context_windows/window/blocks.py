@@ -139,8 +139,8 @@ def without_blocks(items: Iterable[Item]) -> list[Item]:
 
 
 def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> list[Item]:
-    """The items with a block before its question, which they have. Notes go before the question
-    with `question_seq`, or else behind the first system messages."""
+    """The items with `block` inserted before its question, which must be among them. A block of
+    notes goes before message `question_seq`, or after the first system messages if that is 0."""
     if seq := block.seq or question_seq:
         position = next(at for at in reversed(range(len(items))) if items[at].is_message(seq))
     else:
@@ -167,8 +167,8 @@ def notes_block(items: Iterable[Item]) -> Item | None:
 
 
 def unread_block(items: Sequence[Item]) -> Item | None:
-    """The block of a question behind which the window has only system messages. No model has read
-    it yet."""
+    """The block that no model has read yet: only system messages follow its question. None if there
+    is no such block."""
     said = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
     question, block = next(said, None), next(said, None)
     if question is None or type(block) is not RecalledItem:
@@ -177,8 +177,8 @@ def unread_block(items: Sequence[Item]) -> Item | None:
 
 
 def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
-    """The items without the blocks that have lost their question, or that quote a message which has
-    returned. Notes need some message of a user or a model."""
+    """The items without stale blocks. A block is stale if its question has left, or if a message
+    that it quotes has returned. Notes are stale if only system messages remain."""
     live = {item.seq for item in items if type(item) is MessageItem}
     valid: set[Item] = {
         item

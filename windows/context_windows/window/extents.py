@@ -45,10 +45,10 @@ class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     counts: tuple[int, ...] | None
     cuts: tuple[tuple[int, int], ...] = ()
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """By part, if there are `counts`."""
+    """The `cut_tokens` of each part after a recount; empty if `counts` is None."""
     stripped: tuple[int, ...] = ()
     bare_tokens: tuple[int, ...] = ()
-    """As `cut_tokens`."""
+    """The `bare_tokens` of each part after a recount; empty if `counts` is None."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknown_fields=True):
@@ -81,7 +81,7 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
 
     seq: int
     body: bytes | None
-    """As in `Summary`."""
+    """None if an earlier record has it, as in `Summary`."""
     tokens: int
     quoted: tuple[Range, ...]
     origin: tuple[int, int]

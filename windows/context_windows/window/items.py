@@ -72,10 +72,10 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     is_plain: bool
     """Whether no part can link the item to another one."""
     in_prefix_itself: bool
-    """Whether the item itself belongs to the pinned prefix, not only through its unit (W3): a
-    pinned message, a system message at the beginning, or one of a whole replacement."""
+    """Whether the item itself belongs to the pinned prefix, not only through its unit (W3). True
+    for a pinned message, a system message at the beginning or in a replacement, and the list."""
     file_weight: int
-    """What its stored files add to the size of a window, in bytes."""
+    """The bytes that the item's stored files add to the size of a window."""
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is message `seq`, or some of its parts."""
@@ -160,7 +160,7 @@ class MessageItem(Item, frozen=True):
     """Positions of parts whose media is replaced by a note."""
 
     def info(self) -> "Info":
-        """Of an unchanged message: the `Info` from which `live_item` makes the item again."""
+        """The `Info` from which `live_item` makes this item again. The item must be unchanged."""
         tokens = self.tokens + saved_tokens(self.parts)
         return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
 
@@ -174,8 +174,7 @@ class MessageItem(Item, frozen=True):
         return self.original
 
     def is_edited(self) -> bool:
-        """Whether the item differs from the message in the history. Its record entry then
-        contains the edits."""
+        """Whether the item is pinned or changed. If so, a record of the window stores its edits."""
         return self.pinned or self.is_changed()
 
     def is_changed(self) -> bool:
@@ -242,8 +241,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     opened_version: int = 0
     """The version after its first save; 0 if it had only one."""
     precedes: int = 0
-    """For a late answer: the question that came while the model wrote it. A window has the answer
-    before that question."""
+    """If a question arrived while the model wrote this answer, the seq of that question; else 0. A
+    window puts the answer before the question."""
 
     @property
     def first_version(self) -> int:
@@ -251,8 +250,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Whether each of these messages adds itself to a window, and nothing else, wherever it joins:
-    it has no links, and something for a model."""
+    """Whether each of these messages can join a window independently of the others: it has no
+    links, is not a late answer, and begins with a part that is not blank."""
     for info in infos:
         parts = info.parts
         if not parts or parts[0].blank or info.precedes or not are_plain(parts):

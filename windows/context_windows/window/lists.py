@@ -22,10 +22,10 @@ HEADING_TOKENS = 28
 """An upper bound for the first heading, with the overhead of a message and a chat template's
 markup."""
 NOTES_HEADING_TOKENS = 27
-"""With the name of the first speaker."""
+"""An upper bound for the heading of the notes, with the name of the first speaker."""
 LINE_TOKENS = {"user": 1, "assistant": 7}
-"""Upper bounds for what the notes of a message cost beside their text. A speaker is named only
-after another, so a model's notes pay for both names."""
+"""Upper bounds for the cost of one message's notes in addition to their text. A name is written
+only when the speaker changes, so a model's notes pay for its name and for the user's next one."""
 
 
 class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -37,11 +37,12 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     value: str
     key_tokens: int
     value_tokens: int
-    """Both with their punctuation. A note's key costs `LINE_TOKENS`."""
+    """The costs of the key and the value include their punctuation. A note's key costs
+    `LINE_TOKENS`."""
     weight: int
-    """Entries with less leave first."""
+    """Entries with a lower weight leave first."""
     is_shown: bool = True
-    """If not, the window has the value elsewhere, or had no room for it. It may show later."""
+    """False if the window has the value elsewhere, or had no room for it. It may be shown later."""
     is_note: bool = False
 
     @property
@@ -89,8 +90,8 @@ def count_pair(key: str, value: str, count: Callable[[str], int] = token_bound) 
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """The entries with the costs of `count_pair`, one pair after the other. They get bounds if the
-    counts are those of another list."""
+    """The entries with new costs. `counts` has the two results of `count_pair` for each entry. If
+    its length does not fit, it was made for another list, and the entries get upper bounds."""
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]
     return tuple(

@@ -45,8 +45,8 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Give markers to the waiting calls of a window that was built from these messages, if a
-    tombstone behind them may have been a result. It no longer says which call it answered."""
+    """If a tombstone after the waiting calls may have been a result, give all these calls markers:
+    a tombstone no longer says which call it answered. `window` was built from `messages`."""
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
     if calls and any(
@@ -83,7 +83,8 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def _is_before(returned: Item, item: Item) -> bool:
-    """A summary of the whole window begins at the seq of the system prompt."""
+    """Whether a returned item goes before `item`. A returned system message also goes before an
+    item with the same seq, because a summary of the whole window begins at the system prompt."""
     is_opening = type(item) is ListItem or item.is_notes_block()
     is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
     is_pinned = type(item) is MessageItem and item.pinned
@@ -104,7 +105,8 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
-    """Joining would give such a result to an earlier call with the same id. It drops a marker."""
+    """The item without its results for these calls, which joining would give to earlier calls with
+    the same ids. A marker needs no change: joining drops it."""
     if type(item) is not MessageItem:
         return item
     parts = item.active_parts()
@@ -114,7 +116,8 @@ def _without_results(item: Item, call_ids: set[str]) -> Item:
 
 
 def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
-    """OpenAI refuses reasoning without the item that followed it."""
+    """The positions of the reasoning that led to the item at `position`. It must leave with the
+    item, because OpenAI refuses reasoning without the item that followed it."""
     role = items[position].role
     for earlier in reversed(range(position)):
         item = items[earlier]

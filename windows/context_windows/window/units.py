@@ -296,7 +296,7 @@ class Analysis(msgspec.Struct, eq=False):
     """The number of messages that a `limit` counts: all except the pinned prefix, `first` and the
     last user message."""
     kept: list[Unit] = []
-    """Those of `first` that `keep` has added."""
+    """The units that `keep` has added to `first`."""
     whole_calls: set[str] = set()
     """The ids of calls whose results are not cut."""
 
@@ -311,8 +311,8 @@ class Analysis(msgspec.Struct, eq=False):
 
 
 def analyse(items: Sequence[Item], keep_first: int = 0) -> Analysis:
-    """Find the turns and the floor. Unless `keep_first` is 0, the floor has so many first messages
-    besides system messages, and the first user message."""
+    """Find the turns and the floor. If `keep_first` is not 0, the floor includes the first user
+    message, and the first `keep_first` messages that are not system messages."""
     links = link(items)
     last_turn, last_user = _number_turns(items, links.unit_of)
     newest = _newest_units(items, links.unit_of)
@@ -350,8 +350,8 @@ def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
 
 
 def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
-    """The positions of the item and of the part with the newest summary of a provider. One that
-    costs nothing is none: the model does not get it, or a newer one stands for it."""
+    """The positions of the item and of the part with the newest summary of a provider. A summary
+    that costs nothing is skipped: either the model does not get it, or a newer one replaces it."""
     for position in range(len(items) - 1, -1, -1):
         if not items[position].is_plain:
             for part, info in reversed(list(items[position].active_parts())):

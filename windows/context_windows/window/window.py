@@ -108,8 +108,8 @@ ALL_LOADED = UnloadedPrefix()
 
 
 def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
-    """The totals of the fewest last items before which all are closed. They include those from
-    position `sealed_count` on."""
+    """The totals of the shortest end of `items` that leaves only closed items before it. This end
+    includes all items from position `sealed_count` on."""
     links = link(items)
     loose = {item for item, _ in links.loose.values()}
     start = sealed_count
@@ -155,7 +155,7 @@ class Window:
     """The tokens of the pinned prefix (W3). Correct after `settle`, as is `prefix_count`."""
     prefix_count: int = 0
     open_calls: OpenCalls = field(default_factory=dict)
-    """Those in `recent`. Unloaded ones have a marker."""
+    """The open calls in `recent`. An unloaded call without a result always has a marker."""
     waiting: int = 0
     """The number of open calls without a marker."""
     calls: int = 0
@@ -182,19 +182,20 @@ class Window:
     stable_digest: bytes = b""
     """Cached by `prefix_hash` until the next rewrite."""
     extents: list[Extent] | None = None
-    """Those of a context's window after its last command; None if they are not known."""
+    """The extents of the items after the context's last command; None if they are not known."""
     closed_count: int = 0
     """The number of first items that are known to be closed. It includes the unloaded ones."""
     stored_count: int = 0
-    """So many first items can be read from the database."""
+    """The number of first items that can be read from the database."""
     evictable_with: tuple[int, ...] = ()
     """Values of `keep_first` with which the closed items have a unit outside the floor."""
     original_bytes: int = 0
-    """About the `original_bytes` of `recent`."""
+    """An estimate of `original_bytes(recent)`."""
 
     @property
     def items(self) -> list[Item]:
-        """All items. Loads the prefix, so not for a thread while a prefix may be unloaded."""
+        """All items. This loads the prefix, so a thread must not use it while a prefix may be
+        unloaded."""
         self._load_prefix()
         return self.recent
 
@@ -204,7 +205,8 @@ class Window:
         return self.unloaded.totals.count + len(self.recent)
 
     def items_from(self, position: int) -> list[Item]:
-        """The items from this position on, as a new list. Reads no others, and keeps none."""
+        """The items from this position on, as a new list. Reads only the unloaded items among them,
+        and does not keep these in memory."""
         unloaded = self.unloaded.totals.count
         if position >= unloaded:
             return self.recent[position - unloaded :]
@@ -226,10 +228,11 @@ class Window:
     # --- joining ------------------------------------------------------------------------------
 
     def join(self, item: Item) -> tuple[int, ...]:
-        """Add an item at the end, unless it has nothing for a model. Late results in it take the
-        places of their markers instead. Returns the seqs of the calls that they answer. If there
-        are any, the window changed before its end. A late answer goes before its `precedes`, and
-        returns its own seq.
+        """Add an item at the end, unless it has nothing for a model.
+
+        A late result in the item takes the place of its marker instead, and a late answer goes
+        before the question in its `precedes`. Returns the seqs of the calls that got a late result,
+        and the seq of a late answer. If any are returned, the window changed before its end.
         """
         precedes = item.precedes if type(item) is MessageItem else 0
         if precedes and (position := self.question_position(precedes)) is not None:
@@ -553,8 +556,8 @@ class Window:
         return self.stable_digest
 
     def count_before(self, seq: int) -> int:
-        """The number of items that were there before message `seq`, which is or was just open:
-        without the markers of the calls that it stopped from waiting."""
+        """The number of items before message `seq`, which is open or was until now. Markers
+        directly before the message do not count, because its arrival added them."""
         items = enumerate(self.items_from(self.closed_count), self.closed_count)
         count = next((position for position, item in items if item.is_message(seq)), None)
         return self.count if count is None else self._before_markers(count)
@@ -573,8 +576,8 @@ class Window:
     # --- unloading ----------------------------------------------------------------------------
 
     def closed_totals(self, open_seq: int) -> Totals:
-        """The totals of as many first items as are closed and sealed. They follow from the items
-        alone, and cost only as much as the items that are new since the last call."""
+        """The totals of the longest beginning whose items are all closed and sealed. The result
+        depends only on the items. Only items that were not closed at the last call are examined."""
         end, sealed = Totals(), self.sealed_count(open_seq)
         if self.waiting or self.loose or sealed < self.count:
             end = open_end(self.items_from(self.closed_count), sealed - self.closed_count)
@@ -602,8 +605,8 @@ class Window:
         )
 
     def with_recent(self, items: Iterable[Item]) -> "Window":
-        """A new window with the same prefix, and these behind them. Directly after
-        `unload_closed`."""
+        """A new window with the same unloaded prefix, followed by `items`. Call `unload_closed`
+        directly before."""
         stored_count = min(self.stored_count, self.unloaded.totals.count)
         window = replace(self, recent=list(items), stored_count=stored_count)
         window.retotal()
@@ -642,8 +645,8 @@ def position_after(items: Sequence[Item], seq: int) -> int:
 
 
 def _may_leave(item: Item, part: int) -> bool:
-    """Whether a further result takes the place of this one. Otherwise both stay: a `running` or
-    pinned result, and a result inside a summary or a UI part."""
+    """Whether a later result of the same call replaces this result. A `running` or pinned result,
+    or one inside a summary or a UI part, is not replaced: both results stay."""
     info = item.parts[part]
     return type(item) is MessageItem and not item.pinned and info.kind == RESULT and info.ended
 

@@ -1,8 +1,8 @@
 """Appends messages to the history and the window, and compacts the window if necessary.
 
-A message may grow: an append with its id replaces it while it is open (`open_messages`). A message
-is open while it has an unfinished UI part, or if it was appended with `open`. Where it ends the
-window, that costs as little as an append. Elsewhere in the window it is a rewrite.
+A message is open if it has an unfinished UI part or was appended with `open` (`open_messages`). An
+append with the id of an open message replaces it by a new revision. If the message is the last in
+the window, that costs as little as an append. Otherwise it rewrites the window.
 """
 
 import re
@@ -79,33 +79,38 @@ QUESTIONS_MAX = 8
 
 PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
-"""How much of a text is looked at."""
+"""Number of characters that are read from a text to make its preview."""
 _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """An append that continues with an open message."""
+    """An append that sends an open message again, to revise it or to add messages after it."""
 
     rows: list[IdRow]
-    """Of the ids of its first messages, which the history has already."""
+    """The id rows of the append's first messages, which are already in the history."""
     position: int | None
-    """Which of them gets another content. If none does, new messages follow them."""
+    """The position in `rows` of the revised message. None if the append only adds messages."""
 
 
 class Thinking(NamedTuple):
-    """For which windows a model wrote the open message, and so the reasoning in it."""
+    """Which windows a model had read when it wrote an open message.
+
+    A part is *overtaken* if the window has changed since the model wrote it. Claude refuses
+    overtaken reasoning (`messages.rewrites`).
+    """
 
     window_version: int
-    """The newest of them."""
+    """The version of the newest window that the model read."""
     overtaken_call: str | None = ""
-    """The last call that was for a window which has changed since; "" if none was. None if all that
-    the message had was for such a window, and a call was not the last of it."""
+    """The call id of the last overtaken part; "" if no part is overtaken. None if no call id marks
+    where the overtaken parts end: then all parts of the next revision count as overtaken."""
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """The number of parts for a window that has changed since, in a new revision.
+        """The number of overtaken parts at the beginning of a new revision.
 
-        The app may have left out reasoning that it did not get back, and its page may still have
-        it. The calls are in all revisions.
+        Revisions may differ in their reasoning: an app may leave out what it did not get back,
+        while its page still has it. Every revision has the calls, so a call id marks the end, not a
+        position.
         """
         if self.overtaken_call == "":
             return 0
@@ -171,8 +176,8 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
 
 
 def _branch_off(state: ShardState, context: Context, command: AppendMessages) -> CommandOutcome:
-    """Append behind a message that may not be the newest. If it is not the head either, a switch
-    comes first, with a version of its own."""
+    """Append after a message that may not be the newest. If that message is not the head of the
+    active branch, switch to it first. The switch gets its own version."""
     meta, switch = context.meta, None
     if command.parent is not None:
         switch = prepare_switch(state, context, command.parent, command.rules)
@@ -237,7 +242,8 @@ def _grow(
 
 
 def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
-    """An open message before its next save, and the window that this save joins."""
+    """The state of an open message before it is replaced, and the window for its next revision. If
+    the message ends the window, that is a new window without the message."""
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
     assert opened is not None
@@ -247,8 +253,8 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         window.unload_closed(seq)  # the message and its unit remain as `recent`
     items = window.recent if is_at_end else window.items if is_visible else ()
     own = [item for item in message_items(items) if item.seq == seq]
-    # A message that a compaction has removed does not return. One that the window lacks without a
-    # rewrite has never been in it: it had only results without a call.
+    # If a compaction removed the message, it does not return. If it is missing although there was
+    # no rewrite, it never joined, because it had only results without a call.
     is_blank = is_visible and (
         info.first_version > window.rewritten_version
         or all(part.is_unseen() for part in info.parts)
@@ -277,7 +283,8 @@ def _check_found(command: AppendMessages, missing: list[str]) -> None:
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
-    """Bring back the units of calls whose late results arrive. Returns the seqs of the calls."""
+    """For results whose calls have left the window, put the units of these calls back. Returns the
+    seqs of the calls that came back."""
     if not missing:
         return []
     units = {found.call_id: found.unit for found in command.found}
@@ -304,18 +311,18 @@ class Former(NamedTuple):
     thinking: Thinking
     is_pinned: bool
     is_at_end: bool
-    """Whether it has left the end of the window, where its next revision joins."""
+    """Whether it ended the window. If so, it was taken out, and its next revision joins there."""
     is_in_window: bool
     """Whether the window gets its next revision."""
     is_rewritten: bool
-    """Whether that changes the window before its end."""
+    """Whether replacing it changes the window before its end."""
     items: int
-    """The number of items that left the end of the window with it."""
+    """By how many items the window shrank when the message was taken out."""
 
 
 class Resent(NamedTuple):
-    """The first messages of an append, which the history has already. `tokens` is the cost of those
-    that stay as they are."""
+    """The first messages of an append, if they are already in the history. `tokens` is the cost of
+    the unchanged ones."""
 
     first_seq: int
     last_seq: int
@@ -352,7 +359,7 @@ def _join(
     for found in command.found:
         bring_back(state, context, found.unit)
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
-    # Its policy may have other instructions or tools, or another scope.
+    # The context's policy may have changed its instructions, its tools or its scope.
     is_rewritten |= meta.window.preamble.version is None or has_left_scope
     is_inside = former is not None and not former.is_at_end
     if is_rewritten:
@@ -392,8 +399,8 @@ def _add_messages(
     former: Former | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add the messages to the history and the window. Extends `late` by calls that get a late
-    result, and by late answers."""
+    """Add the messages to the history and the window. Adds to `late` the seqs of calls that get a
+    late result, and the seqs of late answers."""
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
     for message in command.messages:
@@ -432,7 +439,7 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: Former | None, late: list[int]
 ) -> None:
-    """Note which earlier messages have changed (W6), and which can no longer."""
+    """Seal the open messages that are overdue, and note which earlier messages changed (W6)."""
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
         context.seal_overdue(state.clock_ms)
@@ -462,7 +469,8 @@ def _note_extension(
     elif window.stable_seq >= first_seq:
         # A message of the first append has grown.
         window.mark_stable(first_seq - 1, first_seq)
-    # The history does not say that a message was pinned, cut or hidden, or that it got a block.
+    # A message that was pinned, cut or hidden, or that got a block, needs a record of the window,
+    # because the history does not show these changes.
     if (
         needs_record
         or (former is not None and former.opened.is_recorded)
@@ -546,7 +554,8 @@ def _record_message(
 
 
 def _take_back(state: ShardState, context: Context, former: Former, new: PreparedMessage) -> None:
-    """Take an open message out of the sums of its history."""
+    """Undo what the former revision of an open message added: its entry in `opened`, its share of
+    the history's totals, and the files that `new` no longer has."""
     meta, history = context.meta, context.meta.history
     meta.opened.remove(former.opened)
     history.size_bytes -= former.size_bytes
@@ -557,8 +566,8 @@ def _take_back(state: ShardState, context: Context, former: Former, new: Prepare
 
 
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
-    """Take the preview from this user message, unless an earlier one has given it of which this is
-    no edit. A message without text gives none."""
+    """Set the context's preview from this user message. If an earlier message gave the preview, it
+    stays, unless this message is an edit of that one. A message without text gives no preview."""
     tree, former = meta.tree, meta.history.preview.seq
     if 0 < former < seq and not (tree.parents and tree.parent(seq) == tree.parent(former)):
         return
@@ -571,14 +580,15 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 
 
 def _answered(version: int, message: PreparedMessage, former: Former | None) -> bytes:
-    """The JSON members that tell for which window a model wrote a message: Claude refuses thinking
-    if that has changed. `version` is the one after the append."""
+    """The JSON members `window_version` and `overtaken` that a message needs in addition to its own
+    fields; see `Thinking`. `version` is the context's version after the append."""
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
     if answered is None:
         if message.role != "assistant" or (thinking is None and not message.stays_open()):
             return b""
-        # What a person adds to the message, such as an approval, answers no window.
+        # A revision keeps the earlier version: it may only add a person's input, such as an
+        # approval, for which no model read a window.
         answered = version - 1 if thinking is None else thinking.window_version
         fields = b',"window_version":%d' % answered
     elif thinking is None or thinking.window_version != answered:
@@ -592,8 +602,8 @@ def _answered(version: int, message: PreparedMessage, former: Former | None) -> 
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """How an append continues with an open message; None if it does not. `rows` are the known ids
-    of the prepared messages."""
+    """The `Growth` of an append that revises an open message or adds messages after one; None for
+    any other append. `rows` has the ids of `messages` that are already in the history."""
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
     if len(known) < len(rows) or any(meta.tree.parent(b.seq) != a.seq for a, b in pairwise(known)):
         return None
@@ -627,10 +637,11 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
-    """The window without message `seq`, the newest, and whether that changed it before its end.
+    """The window without its newest message, `seq`, and whether the removal changed the window
+    before its end.
 
-    Calls in other messages may lose the results that the message gave them. They wait again, or get
-    a marker. Looks only at the items that `unload_closed` has left.
+    If the message had results for calls in other messages, these calls wait again or get a marker.
+    Only `window.recent` is searched, so call `unload_closed` first.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded
