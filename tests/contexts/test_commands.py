@@ -89,7 +89,7 @@ GOLDEN: list[tuple[Command, str]] = [
         SwitchBranch(
             "c", 1, RULES, NewHead(2, [], (StoredMessage(1, b"a", b"b"),), 5, 6), 7, 8, KEY
         ),
-        "9aa86272616e63682f31a1630194010203049a0290919501c40161c4016290c0050690c0c09090070892a16b"
+        "9aa86272616e63682f31a1630194010203049b0290919501c40161c4016290c0050690c0c0909090070892a16b"
         "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
     ),
     (
@@ -190,8 +190,8 @@ GOLDEN: list[tuple[Command, str]] = [
         FinishLoad(
             "c", 1, RULES, "n", 2, Completion(ContextEnd("c", b"r", b"p"), (), True, (3,)), 4, KEY
         ),
-        "9aaa6c6f61642d656e642f31a163019401020304a16e029495a163c40172c40170909090c391030492a16b"
-        "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b95a0a0a0a0a772657175657374",
+        "9baa6c6f61642d656e642f31a163019401020304a16e029495a163c40172c40170909090c391030492a16b"
+        "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b95a0a0a0a0a77265717565737490",
     ),
     (
         PutPolicyCommand(1, RECORD),

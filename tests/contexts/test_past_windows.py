@@ -7,12 +7,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from context_node.state.api.errors import VersionGone
+from context_node.state.shard.hiding import Hiding
 from context_windows.compaction.explanations import Cause, Explanation, Why
 from context_windows.window.synthetic_items import summary_item
 from support.contexts.random_commands import KEEPING_HISTORY, Step, logs, perform
 from support.contexts.window_messages import Message, assistant, call, result, user
 from support.disks.restored_shard import restored_copy
 from support.disks.stored_shard import StoredShard
+from support.disks.switched_shard import hide
 from support.machine.effort import examples
 
 MEMBERS = (
@@ -70,8 +72,6 @@ def check_explanation(
             before = [each for at, each in windows.items() if at <= window["version"]]
             if has_switched and has_hidden:
                 continue  # No record of a switch names what was hidden only at that time.
-            if has_hidden and any(at.state == "unknown" for *_, at in window["explanation"]):
-                continue  # After a restore, no record names what a rebuilt window had no room for.
             if has_switched or has_hidden:  # A result's call may be hidden, or behind the head.
                 seqs -= {seq for each in before for seq in results(each)}
             seqs -= {one["seq"] for each in before for one in each["messages"] if "id" in one}
@@ -99,6 +99,44 @@ def test_a_late_result_is_missing_in_earlier_versions() -> None:
     assert [len(shard.past_window(version)["messages"]) for version in (2, 3, 4)] == [2, 4, 4]
     assert shard.past_window(3)["messages"][2]["metadata"] == {"marker": True}
     assert shard.past_window(4)["messages"][2]["seq"] == 4
+
+
+def states(shard: StoredShard) -> list[str]:
+    """The state of each message in the newest window."""
+    explanation = shard.past_window(shard.window()["version"])["explanation"]
+    return [cause.state for first, last, cause in explanation for _ in range(first, last + 1)]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_messages_without_room_are_evicted_when_a_hidden_one_is_shown_again(
+    is_restored: bool,
+) -> None:
+    shard = StoredShard()
+    shard.put(token_budget=100)
+    shard.append(user(20), assistant(20))
+    hide(shard, hiding := Hiding().with_hidden([(1, 1)], version=2))
+    if is_restored:
+        shard = restored_copy(shard, sizes=(7,))
+    for _ in range(6):
+        shard.append(user(20), assistant(20))
+
+    hide(shard, hiding.with_shown([(1, 1)], shard.window()["version"] + 1))
+
+    assert states(shard) == ["evicted"] * 12 + ["here"] * 2
+
+
+def test_messages_without_room_are_evicted_when_their_summary_is_lost() -> None:
+    shard = StoredShard()
+    shard.put(token_budget=100)
+    shard.append(user(20), assistant(20), user(20))
+    shard.rewrite(user(1), covers=(1, 2))
+    shard.append(assistant(20), user(20))
+    shard.rewrite(user(1), covers=(1, 5))
+    shard.append(assistant(20), user(20), assistant(20))
+
+    hide(shard, Hiding().with_hidden([(5, 5)], shard.window()["version"] + 1))
+
+    assert states(shard) == ["evicted"] * 4 + ["hidden", "evicted", "here", "here"]
 
 
 def test_an_explanation_does_not_depend_on_the_length_of_a_history() -> None:

@@ -70,6 +70,20 @@ async def test_w11_a_hidden_message_stays_out_of_every_later_window(
         assert explained[1] == {"from_seq": 2, "to_seq": 2, "state": "hidden"}
 
 
+async def test_a_fork_explains_the_messages_that_had_no_room_after_an_undo(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await begin(one, token_budget=100)
+        await one.ask("PUT", f"{CHAT}/messages/2/hidden")
+        for role in ("user", "assistant") * 4:
+            await say(one, role, "word " * 25)
+        await one.ask("DELETE", f"{CHAT}/messages/2/hidden")
+
+        fork = await one.fork("c", seq=13)
+
+        window = await one.ask("GET", f"/contexts/{fork}/context?explain=true")
+        assert {each["state"] for each in window["explanation"]} == {"here", "evicted"}
+
+
 async def test_w11_undoing_brings_back_the_summary_and_the_pin(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         await begin(one)

@@ -69,7 +69,7 @@ from context_windows.messages.parts import encode_json
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import Extent, WithBody, without_shared
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
-from context_windows.window.ranges import without
+from context_windows.window.ranges import Range, without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
@@ -95,7 +95,8 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     extents: list[Extent]
     rewrites: tuple[Rewrite, ...]
     base_version: int
-    """As in `NewHead`."""
+    too_old: tuple[Range, ...]
+    """Both as in `NewHead`."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
@@ -131,7 +132,13 @@ class Forks(Operations):
             try:
                 parts, completion = await self._copy(source_id, plan, fork_id, name, on_progress)
                 return await self.loads.finish_load(
-                    fork_id, name, parts, completion, base_version=plan.base_version, key=key
+                    fork_id,
+                    name,
+                    parts,
+                    completion,
+                    base_version=plan.base_version,
+                    key=key,
+                    too_old=plan.too_old,
                 )
             except ApiError as error:
                 with suppress(ApiError):  # The leader also ends an idle load by itself.
@@ -218,7 +225,7 @@ class Forks(Operations):
         seq = old.head_seq if request.seq is None else request.seq
         check_seq(old, seq, 0)
         past = PastWindows(self.loader.histories, replica, source)
-        preamble, version = source.preamble, old.version
+        preamble, version, too_old = source.preamble, old.version, tuple[Range, ...]()
         if seq == old.last_seq == old.head_seq:
             extents = [*map(replace, without_shared(source.window_extents(), 0)[0])]
             base_version, prompt_seq = version, old.history.prompt_seq
@@ -234,7 +241,7 @@ class Forks(Operations):
             tools = tools_in_force(replica, old.config, preamble.tools)
             extents = await self.loader.counted_extents(old, tools, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
-            rewrites, changed_seq = window.rewrites, window.changed_seq
+            rewrites, changed_seq, too_old = window.rewrites, window.changed_seq, window.too_old
             old.window.trimmed_for = window.trimmed_for
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         source = _unchanged(replica, source_id, point)
@@ -253,6 +260,7 @@ class Forks(Operations):
             extents=_with_own_summaries(extents, lacks_from, meta.version),
             rewrites=_own_rewrites(rewrites, changed_seq, meta),
             base_version=base_version,
+            too_old=too_old,
             preamble=preamble,
             patched=tuple(patched_rows(replica, source, 1, seq).values()),
             opened=opened,

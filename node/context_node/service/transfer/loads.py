@@ -59,6 +59,7 @@ from context_windows.errors import Unprocessable
 from context_windows.window.extents import BodyWithInfo, Edited, Unchanged
 from context_windows.window.items import info_decoder
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
+from context_windows.window.ranges import Range
 
 MESSAGE_BYTES_MAX = 64 << 20
 """Maximum size of a message after decompression."""
@@ -264,6 +265,7 @@ class Loads(Operations):
         actor: Actor = NO_ACTOR,
         base_version: int | None = None,
         key: KeyUse | None = None,
+        too_old: tuple[Range, ...] = (),
     ) -> ContextView:
         """Create the context whose rows are loaded; see `FinishLoad`."""
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
@@ -290,6 +292,7 @@ class Loads(Operations):
             base_version=base_version,
             key=key,
             actor=actor,
+            too_old=too_old,
         )
         accepted(await replica.propose(command))
         return find_view(replica, context_id)

@@ -224,6 +224,7 @@ class WindowLoader:
             trimmed_for,
             tuple(evicted),
             tuple(skipped),
+            window.too_old,
         )
 
     async def counted_extents(

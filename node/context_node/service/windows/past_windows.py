@@ -26,6 +26,7 @@ from context_node.state.api.errors import VersionConflict, VersionGone
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import may_reveal, spans, without_derived
 from context_node.state.shard.past_windows import (
     PastWindow,
@@ -84,6 +85,8 @@ class WindowAtMessage(NamedTuple):
     """All three as in `NewHead`."""
     is_refill: bool = False
     """Whether its messages must still be compacted as they came, for the wanted settings."""
+    too_old: tuple[Range, ...] = ()
+    """As in `NewHead`."""
 
 
 class _Changes(NamedTuple):
@@ -204,11 +207,14 @@ class PastWindows:
                 told = [(at.first, at.last) for at in extents if type(at) is Summary]
                 gone = without([(1, rewrite.head_seq)], merged([*told, *meta.window.by_hand]))
                 returning = merged([*returning, *gone])
-        too_old: list[Range] = []
+        too_old, unnamed = list[Range](), list[Range]()
         if changed or returning:  # These may be any number of messages.
             too_old = merged([(prompt_seq + 1, await newest.start(tokens) - 1)])
             lacking = without(returning, merged([*too_old, *held_ranges(extents)]))
             returning = [each for bounds in lacking for each in visible.between(*bounds)]
+            # The earlier records name what the base window has lost, except for its summaries.
+            unnamed = [(at.first, at.last) for at in old if type(at) is Summary]
+            unnamed += [*rewrite.uncovered, *(later if changed else ())]
             later = without(later, too_old) if changed else later
         shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
         replacements = [
@@ -250,6 +256,8 @@ class PastWindows:
         if wanted is not None and (is_cut or not _serves(rewrite, wanted) or rewrite.uncovered):
             trimmed_for = wanted.limits
         changed_seq = min(changed, default=None)
+        erased = merged((at, at) for at in erased_seqs(meta.history.erasures))
+        left_out = without(too_old, without(too_old, without(merged(unnamed), erased)))
         return WindowAtMessage(
             base_version,
             prompt_seq,
@@ -259,6 +267,7 @@ class PastWindows:
             changed_seq,
             trimmed_for,
             is_refill,
+            tuple(left_out),
         )
 
     async def version_at_message(self, seq: int) -> int:

@@ -10,6 +10,7 @@ Invariants: a part is applied once, and only after the one before; a refused com
 nothing; no client sees a context before it is complete and its erasures are repeated.
 """
 
+import dataclasses
 from functools import partial
 
 from msgspec.structs import replace
@@ -131,7 +132,7 @@ def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found
     if command.base_version is None:
         event = _finish_restored(state, context, command, rows) or event
     else:
-        _finish_fork(state, context, command.rules, command.base_version)
+        _finish_fork(state, context, command)
     result = Put(True, meta.version, meta.revision)
     state.remember(context, command.key, command.rules, result)
     return result, event
@@ -164,7 +165,7 @@ def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config)
     state.follow(config.tokenizer, None, config.policy.ref)
 
 
-def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version: int) -> None:
+def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> None:
     """Fit the window of an earlier time to the present settings."""
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
@@ -172,8 +173,9 @@ def _finish_fork(state: ShardState, context: Context, rules: Rules, base_version
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
-    outcome = compact(context.window, state.plan(context, rules))
-    state.note_rewrite(context, outcome, "fork", base_version)
+    outcome = compact(context.window, state.plan(context, command.rules))
+    outcome = dataclasses.replace(outcome, evicted=(*command.too_old, *outcome.evicted))
+    state.note_rewrite(context, outcome, "fork", command.base_version)
 
 
 def _finish_restored(

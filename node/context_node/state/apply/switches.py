@@ -111,6 +111,7 @@ def compacted_switch(
             evicted=(*evicted, *outcome.evicted),
             unsummarized=(*evicted, *outcome.unsummarized) if plan.strategy.compactor else (),
         )
+    outcome = dataclasses.replace(outcome, evicted=(*head.too_old, *outcome.evicted))
     return Switch(head, window, outcome, hiding)
 
 

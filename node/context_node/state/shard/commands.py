@@ -156,6 +156,9 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """The messages that have left it since, to fit the present settings."""
     skipped: tuple[Range, ...] = ()
     """Those of `evicted` that the strategy's edits removed. No compactor makes up for them."""
+    too_old: tuple[Range, ...] = ()
+    """Messages that were not even read, because newer ones fill the window, and that the records up
+    to `base_version` do not explain. They count as evicted, but only for explanations."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
@@ -441,6 +444,8 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     """Only a fork has one; see `NewHead`. Other contexts have no earlier windows."""
     key: KeyUse | None = None
     actor: Actor = Actor()
+    too_old: tuple[Range, ...] = ()
+    """Of a fork; see `NewHead`."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
