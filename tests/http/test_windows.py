@@ -272,6 +272,26 @@ async def test_a_window_explains_what_became_of_each_message(tmp_path: Path) -> 
         assert (refused.status, refused.json["details"]["field"]) == (400, "explain")
 
 
+async def test_a_version_is_read_although_its_open_message_grows_during_the_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, words = "/v1/contexts/c1", list[str]()
+    async with node_api(tmp_path) as api:
+
+        async def save() -> Any:
+            words.append("word")
+            answer = {**text(" ".join(words), "assistant"), "id": "a", "open": True}
+            return (await api.call("POST", f"{path}/messages", {"message": answer})).json
+
+        await appended(api, "c1", past_windows.MESSAGES_PER_READ)
+        version = (await save())["version"]
+        monkeypatch.setattr(past_windows, "next_slice", save)
+
+        window = (await api.get(f"{path}/context?at_version={version}")).json
+
+        assert len(words) > 1 and window["messages"][-1]["parts"][0]["text"] == "word"
+
+
 async def test_nearest_gives_the_next_version_that_is_not_gone(tmp_path: Path) -> None:
     path, rng = "/v1/contexts/c1", random.Random(0)
     async with node_api(tmp_path) as api:

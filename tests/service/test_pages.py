@@ -340,7 +340,6 @@ def test_s1_many_short_ranges_of_a_history_are_read_in_slices(
         node = await life(tmp_path).start()
         await append(node.service, "c", *map(str, range(20)))
         replica, context = await find_context(node.node.shards, "c")
-        await replica.stored()
         monkeypatch.setattr(history, "next_slice", next_slice)
 
         ranges = [(seq, seq) for seq in range(1, 20, 2)]
@@ -348,6 +347,7 @@ def test_s1_many_short_ranges_of_a_history_are_read_in_slices(
 
         assert [row.seq for row in rows] == list(range(1, 20, 2))
         assert len(slices) == 9
+        assert replica.has_changes, "messages that are not stored yet come from memory"
         await node.stop()
 
     run(check())

@@ -13,7 +13,7 @@ from typing import Protocol
 import msgspec
 
 from context_node.admission.scheduler import next_slice
-from context_node.cluster.replication.local_history import ROWS_PER_QUERY, hot_history
+from context_node.cluster.replication.local_history import ROWS_PER_QUERY, hot_history, hot_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
@@ -110,13 +110,16 @@ class HistoryReader:
     async def stored_messages(
         self, replica: Replica, context: Context, ranges: Iterable[Range]
     ) -> list[StoredMessage]:
-        """The messages in these ranges, with their `Info`. The caller awaits `Replica.stored`
-        first. Raises `ContextNotFound` if the context is purged during the read."""
+        """The messages in these ranges, with their `Info`; an open one in its newest revision.
+        Raises `ContextNotFound` if the context is purged during the read, and `Unavailable` if the
+        replica has stopped."""
         found: list[StoredMessage] = []
         for first, last in ranges:
             while first <= last:
                 if found:
                     await next_slice()
+                if replica.failure is not None:
+                    raise Unavailable(replica.failure, retry_after_s=1)
                 if (present := same_context(replica, context)) is None:
                     raise not_found(context.id)
                 cold_seq = present.meta.archive.trimmed_seq
@@ -124,8 +127,7 @@ class HistoryReader:
                     last, first + (ROWS_PER_QUERY if first > cold_seq else ROWS_PER_READ) - 1
                 )
                 if first > cold_seq:
-                    rows = replica.store.messages(context.ordinal, [(first, high)])
-                    found += [StoredMessage(*row) for row in rows]
+                    found += hot_rows(replica, present, first, min(high, present.meta.last_seq))
                     first = high + 1
                 elif cold := await self.cold_messages(replica, present, first, min(high, cold_seq)):
                     found += cold

@@ -379,7 +379,6 @@ class Scheduler:
             return 0, []
         found, seq = Window(), 0
         try:
-            await replica.stored()
             while batch := Branch(ranges).after(seq, MESSAGES_PER_READ):
                 for row in await self._read(replica, context, batch):
                     item, seq = live_item(row.seq, row.body, info_decoder.decode(row.info)), row.seq

@@ -152,15 +152,11 @@ class Compactions(Operations):
     async def _rebuild_command(
         self, replica: Replica, context: Context, request: Compact
     ) -> RebuildWindow:
-        await replica.stored()
-        # Look the context up after the wait: the command must describe the history that is read
-        # below.
-        present = require_context(replica, context.id)
         # Fixed here, as more messages may be appended while the archive is read.
         # Without the open messages, which may change before the command is applied.
-        basis, through_seq = window_basis(present), present.meta.sealed_seq
-        sealed = Branch(present.meta.visible().between(1, through_seq))
-        messages = await self.loader.newest(replica, present, sealed)
+        basis, through_seq = window_basis(context), context.meta.sealed_seq
+        sealed = Branch(context.meta.visible().between(1, through_seq))
+        messages = await self.loader.newest(replica, context, sealed)
         key = key_use(request.key, encode_json(["rebuild", request.if_version]))
         return RebuildWindow(
             context_id=context.id,
@@ -227,7 +223,6 @@ class Compactions(Operations):
 
     async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
         """By seq, the newest messages of the active branch, as if they were to be appended."""
-        await replica.stored()
         pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0

@@ -215,8 +215,6 @@ class Writes(Operations):
         replica = self.shards.replica_for(context_id)
         await replica.read_barrier()
         await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
-        if pinned:
-            await replica.stored()
         context = require_context(replica, context_id)
         check_may_pin(context.meta, seq)
         command = PinMessage(context_id, self.now_ms(), self.rules, seq, pinned)

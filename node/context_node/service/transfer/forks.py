@@ -275,7 +275,6 @@ class Forks(Operations):
         branch, last = source.meta.tree.branch(point.seq), min(point.seq, first + SLICE_ROWS - 1)
         histories, rows, size = self.loader.histories, list[StoredMessage](), 0
         while first <= last and size < SLICE_BYTES:
-            await replica.stored()
             high = min(last, first + ROWS_PER_QUERY - 1)
             for row in await histories.stored_messages(replica, source, [(first, high)]):
                 if size < SLICE_BYTES:

@@ -69,8 +69,7 @@ class WindowLoader:
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
-        """The newest of these messages, ascending: enough to fill a window. The caller awaits
-        `Replica.stored` first."""
+        """The newest of these messages, ascending: enough to fill a window."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -91,7 +90,7 @@ class WindowLoader:
     async def unit(
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
-        """`find_unit` on a branch. The caller awaits `Replica.stored` first."""
+        """`find_unit` on a branch."""
         near = Branch(branch.around(seq, UNIT_REACH))
         around: list[StoredMessage] = []
         for is_before in (True, False):
@@ -110,7 +109,6 @@ class WindowLoader:
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
         """Message `seq`, and the messages that have nothing but results of its calls."""
-        await replica.stored()
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -128,8 +126,6 @@ class WindowLoader:
         They stand before it in the window, so whatever answers it needs them."""
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
-            if last + 1 >= context.tail_from:
-                await replica.stored()
             (row,) = await self.histories.stored_messages(replica, context, [(last + 1, last + 1)])
             info = recent_info(row.info)
             is_result = last > seq and any(part.kind == RESULT for part in info.parts)
@@ -148,7 +144,6 @@ class WindowLoader:
         the archive.
         """
         await reserve_memory(context.meta.history.size_bytes)
-        await replica.stored()
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
         searched = Branch(branch.before(branch.head + 1, CALL_REACH))
         wanted, end = set(call_ids[:CALLS_MAX]), branch.head + 1
@@ -198,7 +193,6 @@ class WindowLoader:
         if pins != pinned_seqs(extents):
             items = _with_pins(await _items_at(extents, rows), pins)
             for pin in sorted(pins - {item.seq for item in items if type(item) is MessageItem}):
-                await replica.stored()
                 unit = await self.unit(replica, context, branch, pin)
                 rows.update((row.seq, StoredMessage(row.seq, row.body, row.info)) for row in unit)
                 items = with_unit(items, unit, pin) or items

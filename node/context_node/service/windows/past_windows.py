@@ -125,6 +125,9 @@ class PastWindows:
                 last_seq=meta.last_seq,
             )
         await self._replica.stored()
+        # As they are now: a save during the read would make this version gone.
+        context = self._context
+        opened = {at.seq: StoredMessage(*context.recent_row(at.seq)) for at in context.meta.opened}
         found = self._last_rewrite(version)
         rewrite: RewriteRecord | None = None
         extents = []
@@ -150,8 +153,9 @@ class PastWindows:
             later += await self._read([(seq, end)])
             seq = end + 1
             await next_slice()
-        if self._replica.context(self._context.id) is not self._context:
-            raise not_found(self._context.id)  # It was purged during the read.
+        if self._replica.context(context.id) is not context:
+            raise not_found(context.id)  # It was purged during the read.
+        held, later = ([opened.get(row.seq, row) for row in rows] for rows in (held, later))
 
         def build() -> PastWindow:
             return past_window(
@@ -187,7 +191,7 @@ class PastWindows:
         cleared_seq = meta.history.hiding.cleared_seq if meta.history.hiding else 0
         said = Branch(branch.between(max(prompt_seq, cleared_seq) + 1, seq))
         count_max = wanted.plan.items_max if wanted else Rules().window_items_max
-        newest = NewestMessages(self._read_stored, said, seq, visible, count_max)
+        newest = NewestMessages(self._read, said, seq, visible, count_max)
         (base_version, rewrite), passed, changed = await self._base(meta, branch, newest, wanted)
         is_refill = wanted is not None and (wanted.is_change or not _serves(rewrite, wanted))
         is_refill |= bool(passed)
@@ -275,8 +279,7 @@ class PastWindows:
         newest."""
         if not seq:
             return 0
-        if not self._is_stored(seq + 1):
-            await self._replica.stored()
+        await self._store_rewrites()
         rows = await self._read([(seq, seq + 1)])
         infos = [info_decoder.decode(row.info) for row in rows]
         following = infos[1].first_version
@@ -297,7 +300,6 @@ class PastWindows:
         if prompt_seq > meta.history.prompt_seq:
             return meta.history.prompt_seq
         while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
-            await self._replica.stored()
             for row in await self._read(ranges):
                 info = info_decoder.decode(row.info)
                 if not info.is_prompt and not all(part.is_unseen() for part in info.parts):
@@ -365,8 +367,7 @@ class PastWindows:
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
         version = meta.version if seq == meta.head_seq else dict(meta.tree.left).get(seq, 0)
-        if not self._is_stored(newest):
-            await self._replica.stored()
+        await self._store_rewrites()
         version = max(version, await self._version_of(newest))
         for number in count(1):
             if version < 0 or (found := self._last_rewrite(version)) is None:
@@ -377,16 +378,11 @@ class PastWindows:
             if number % REWRITES_PER_SLICE == 0:
                 await next_slice()
 
-    async def _read_stored(self, ranges: list[Range]) -> list[StoredMessage]:
-        if not self._is_stored(ranges[-1][1]):
+    async def _store_rewrites(self) -> None:
+        """Flush only if the database lacks a rewrite of the context: it takes longer than the
+        read."""
+        if any(row[0] == self._context.ordinal for row in self._replica.machine.changes.rewrites):
             await self._replica.stored()
-        return await self._read(ranges)
-
-    def _is_stored(self, seq: int) -> bool:
-        """Whether the database has everything that windows up to message `seq` need. A flush
-        takes longer than to read them."""
-        context, pending = self._context, self._replica.machine.changes.rewrites
-        return seq < context.tail_from and all(row[0] != context.ordinal for row in pending)
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
