@@ -17,6 +17,7 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.service.preparation import MessagePreparer
 from context_node.service.service import Service
 from context_node.service.windows import rendering, window_reads
+from context_node.service.windows.window_cache import Recounted
 from context_node.service.windows.window_reads import fitted_to_model, may_exceed
 from context_node.state.render import render_window
 from context_node.state.shard.commands import Rules
@@ -337,13 +338,13 @@ class Life:
         context = replica.context(self._id)
         assert context is not None
         # A copy, so that the node's window stays folded.
-        context = replace(context, window=replace(context.window), recounted=None)
+        context = replace(context, window=replace(context.window))
         context.window.recent = context.window.recent[:]
         source = window_reads.present_view(replica, context, Rules().window_items_max).copy()
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
             source, _ = await window_reads.fitted(source, budget_tokens, None)
         if model is not None and may_exceed(source, model):
-            source = await fitted_to_model(source, model, MessagePreparer(1), context)
+            source, _ = await fitted_to_model(source, model, MessagePreparer(1), Recounted())
         source.model = model
         whole = render_window(source.metadata(), source.window.items, source.preamble)
         return cast(Json, json.loads(window_as(whole, format, model)))

@@ -12,7 +12,7 @@ from context_node.service import preparation
 from context_node.service.windows import rendering
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import Variant
-from context_node.service.windows.window_reads import WindowCache
+from context_node.service.windows.window_cache import WindowCache
 from context_node.state.api.requests import Append, PutContext, ReadWindow
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
@@ -127,6 +127,29 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
         assert (cache.counts.hits, cache.counts.patches, cache.counts.evictions) == (6, 6, 0)
         whole = await node.service.windows.window("a", OPENAI)
         assert unpacked and len(json.loads(whole.body or b"")["messages"]) == 152
+        await node.stop()
+
+    run(check())
+
+
+@pytest.mark.parametrize(
+    "read",
+    [ReadWindow("openai", budget_tokens=6_000), ReadWindow("openai", "gpt-4")],
+    ids=["budget", "smaller model"],
+)
+def test_h8_the_items_of_a_fitted_window_count_as_cache_and_leave_with_an_erasure(
+    read: ReadWindow, tmp_path: Path
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1).start()
+        await node.service.writes.put_context("c", PutContext(token_budget=50_000))
+        await talk(node, "c", 200)
+
+        window = await node.service.windows.window("c", read)
+
+        assert len(window.body or b"") < 100 * 500 and node.node.windows.size_bytes > 200 * 500
+        await node.service.erasures.erase_message("c", 1)
+        assert node.node.windows.size_bytes == 0
         await node.stop()
 
     run(check())

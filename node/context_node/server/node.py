@@ -46,7 +46,7 @@ from context_node.service.search.searcher import Searcher
 from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.checkpoints import Checkpoints
-from context_node.service.windows.window_reads import WindowCache
+from context_node.service.windows.window_cache import WindowCache
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.shard_state import Event
 from context_node.storage.data_directory import DataDirectory

@@ -35,7 +35,8 @@ from context_node.service.transfer.backups import Backups
 from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.window_reads import WindowCache, WindowReads
+from context_node.service.windows.window_cache import WindowCache
+from context_node.service.windows.window_reads import WindowReads
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.state.shard.commands import Defaults, Rules
 from context_node.storage.disk import Worker

@@ -8,13 +8,10 @@ A read may name another model than its context's. The window is then fitted only
 model's budget, by that model's way of counting.
 """
 
-import asyncio
 import dataclasses
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from random import Random
 
 import msgspec
 from msgspec.structs import replace
@@ -36,9 +33,17 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
-from context_node.service.windows.checkpoints import SEPARATOR, Checkpoints, read_call_ids
+from context_node.service.windows.checkpoints import SEPARATOR, read_call_ids
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import RenderedWindow, Variant
+from context_node.service.windows.window_cache import (
+    Entry,
+    Fitted,
+    OtherCount,
+    Recounted,
+    WindowCache,
+    items_bytes,
+)
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.state.api.errors import ContextNotFound, VersionConflict, VersionGone
 from context_node.state.api.requests import ReadWindow
@@ -51,7 +56,6 @@ from context_node.state.shard.context import (
     Config,
     Context,
     ContextMeta,
-    Recounted,
     extra_tokens,
     messages_budget,
 )
@@ -83,12 +87,6 @@ the context's model does not read cost almost nothing, so many bytes have the sa
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 """Maximum size of the base64 in a response. Compaction keeps a window below it, except for its
 floor."""
-
-ENTRY_BYTES = 4_000
-"""The memory of the objects of an entry."""
-
-KEPT_SHARE = 0.25
-"""The share of the cache's maximum size that `WindowCache.release` leaves."""
 
 REWRITES_MAX = 20_000
 """Maximum number of rewrites that an explanation reads. What left before them is `unknown`."""
@@ -137,176 +135,6 @@ class WindowView(msgspec.Struct):
             preamble=self.preamble,
             has_segments=self.has_segments,
         )
-
-
-class OtherCount:
-    """The size of a growing window for one other model. Each sealed item is counted once, and none
-    stays in memory."""
-
-    def __init__(self) -> None:
-        self._epoch: object = None
-        self._position = self._tokens = 0
-        self._has_exceeded = False
-        self._preamble = b"", Sizes()
-        """The digest of the instructions and tools, and their sizes."""
-
-    def exceeds(self, view: WindowView) -> bool:
-        """Whether the window was too large before, and has only grown since."""
-        return self._has_exceeded and view.epoch == self._epoch
-
-    async def fits(self, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
-        """Whether the window fits `model`, as it is at the call."""
-        if view.epoch != self._epoch:
-            self._epoch, self._position, self._tokens = view.epoch, 0, 0
-        meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
-        items = await _recounted(
-            view.window.items_from(self._position), wanted, view.preamble, preparer
-        )
-        if meta.window.preamble.digest != self._preamble[0]:
-            sizes = await count_preamble(view.preamble, wanted.tokenizer)
-            self._preamble = meta.window.preamble.digest, sizes
-        tokens = self._tokens + sum(item.tokens for item in items)
-        sealed = items[: max(0, view.sealed_count - self._position)]
-        self._position += len(sealed)
-        self._tokens += sum(item.tokens for item in sealed)
-        sizes = self._preamble[1].sent_in(view.format)
-        self._has_exceeded = tokens > messages_budget(_as_if(meta, wanted, sizes))
-        return not self._has_exceeded
-
-
-@dataclass(slots=True, eq=False)
-class Entry:
-    """What the reads of one context in one format and for one model share."""
-
-    shard: int
-    context_id: str
-    rendered: RenderedWindow
-    stamp: object = None
-    """The state of the context and the options for which `rendered` has its document."""
-    epoch: object = None
-    """The context's at that time. While it stays, a read renders only new items."""
-    other_count: OtherCount = field(default_factory=OtherCount)
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    position: int | None = None
-    """In the cache's list; None if it is not in the cache."""
-    used_at: int = 0
-    size_bytes: int = 0
-
-
-@dataclass(slots=True)
-class WindowCounts:
-    """What reads of windows have cost since the start."""
-
-    hits: int = 0
-    """Reads that rendered only new messages, or none."""
-    writes_from_nothing: int = 0
-    restores: int = 0
-    """Reads that began at the checkpoint of their base."""
-    patches: int = 0
-    evictions: int = 0
-
-
-class WindowCache:
-    """A cache of rendered windows, which take at most `bytes_max` between reads. They are in memory
-    only. An entry survives when its context is unloaded.
-
-        entry = cache.entry(shard, context_id, variant)
-        ...    # render `entry.rendered`, under `entry.lock`
-        cache.account(entry)
-
-    A full cache first compresses windows, the least recently used first. Only then does it drop
-    some."""
-
-    def __init__(self, bytes_max: int, checkpoints: Checkpoints) -> None:
-        self.size_bytes, self.checkpoints = 0, checkpoints
-        self.counts = WindowCounts()
-        self._bytes_max = bytes_max
-        self._by_context: dict[str, dict[Variant, Entry]] = {}
-        self._entries: list[Entry] = []
-        self._unpacked: OrderedDict[Entry, None] = OrderedDict()
-        """Those that can be compressed, the least recently used first."""
-        self._uses = 0
-        self._random = Random(0)
-
-    def entry(self, shard: int, context_id: str, variant: Variant) -> Entry:
-        """The entry for a read; an empty one if there is none. `account` must follow."""
-        variants = self._by_context.setdefault(context_id, {})
-        entry = variants.get(variant)
-        if entry is None:
-            rendered = RenderedWindow(context_id, variant, self.checkpoints)
-            entry = Entry(shard, context_id, rendered, position=len(self._entries))
-            variants[variant] = entry
-            self._entries.append(entry)
-        self._uses += 1
-        entry.used_at = self._uses
-        return entry
-
-    def account(self, entry: Entry) -> None:
-        """Note the entry's present size, and make room for it."""
-        if entry.position is None:
-            return
-        self._measure(entry)
-        if entry.rendered.can_pack:
-            self._unpacked[entry] = None
-            self._unpacked.move_to_end(entry)
-        if entry.size_bytes > self._bytes_max:
-            self._pack(entry)
-        if entry.size_bytes > self._bytes_max:
-            self._evict(entry)
-        while self.size_bytes > self._bytes_max:
-            if self._unpacked:
-                self._pack(next(iter(self._unpacked)))
-            else:
-                self._evict(self._victim())
-
-    def release(self, size: int) -> None:
-        """Drop entries of about `size` bytes, because the node is short of memory. A share of the
-        cache stays, or every read would render its whole window."""
-        kept = max(self.size_bytes - size, int(self._bytes_max * KEPT_SHARE))
-        while self.size_bytes > kept:
-            self._evict(self._victim())
-
-    def forget(self, context_id: str) -> None:
-        """Drop the entries of a context."""
-        for entry in list(self._by_context.get(context_id, {}).values()):
-            self._drop(entry)
-
-    def forget_shard(self, shard: int) -> None:
-        """Drop the entries of a shard."""
-        for entry in [each for each in self._entries if each.shard == shard]:
-            self._drop(entry)
-
-    def _victim(self) -> Entry:
-        """The older of two entries. The oldest of all is the next one that is needed if contexts
-        take turns, so a working set that is a little too large would never hit."""
-        return min(self._random.choices(self._entries, k=2), key=lambda each: each.used_at)
-
-    def _measure(self, entry: Entry) -> None:
-        size_bytes = ENTRY_BYTES + entry.rendered.size_bytes
-        self.size_bytes += size_bytes - entry.size_bytes
-        entry.size_bytes = size_bytes
-
-    def _pack(self, entry: Entry) -> None:
-        self._unpacked.pop(entry, None)
-        entry.rendered.pack()
-        self._measure(entry)
-
-    def _evict(self, entry: Entry) -> None:
-        self.counts.evictions += 1
-        self._drop(entry)
-
-    def _drop(self, entry: Entry) -> None:
-        assert entry.position is not None
-        last = self._entries.pop()
-        if last is not entry:
-            self._entries[entry.position], last.position = last, entry.position
-        entry.position = None
-        self.size_bytes -= entry.size_bytes
-        self._unpacked.pop(entry, None)
-        variants = self._by_context[entry.context_id]
-        del variants[entry.rendered.variant]
-        if not variants:
-            del self._by_context[entry.context_id]
 
 
 @dataclass(kw_only=True, eq=False)
@@ -411,15 +239,19 @@ class WindowReads(Operations):
                 counts.hits += 1
                 return context.meta.version
             entry.stamp, epoch = None, context.epoch
-            view = await self._view(replica, context, request)
+            view = await self._view(replica, context, request, entry)
             is_in_doubt = may_exceed(view, model)
-            is_refitted = is_in_doubt and (not counts_new_items or entry.other_count.exceeds(view))
+            is_refitted = is_in_doubt and (
+                not counts_new_items or entry.other_count.exceeds(view.epoch)
+            )
             is_copied = view.window is context.window and (is_refitted or request.explain)
             if is_copied and context.window.unloaded.unread_count > LONG_ITEMS:
                 await replica.load_window(context_id)  # The cache may have dropped the items again.
                 continue
             if is_refitted:
-                view = await fitted_to_model(view, model or "", self.preparer, context)
+                view, entry.recounted = await fitted_to_model(
+                    view, model or "", self.preparer, entry.recounted
+                )
                 is_in_doubt = False
             if request.explain:
                 view = view.copy()
@@ -430,7 +262,7 @@ class WindowReads(Operations):
                 metadata = view.metadata()
             items = view.window.items_from(rendered.resume(view.epoch, metadata))
             # The context may change from here on.
-            if is_in_doubt and not await entry.other_count.fits(view, model or "", self.preparer):
+            if is_in_doubt and not await _fits(entry.other_count, view, model or "", self.preparer):
                 counts_new_items = False
                 continue
             was_begun = rendered.is_begun
@@ -441,7 +273,9 @@ class WindowReads(Operations):
                 entry.stamp, entry.epoch = stamp, epoch
                 return view.version
 
-    async def _view(self, replica: Replica, context: Context, request: ReadWindow) -> WindowView:
+    async def _view(
+        self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
+    ) -> WindowView:
         """The window at the request's version, fitted to its budget or to a newer policy."""
         items_max, budget_tokens = self.rules.window_items_max, request.budget_tokens
         if request.at_version is not None:
@@ -464,7 +298,10 @@ class WindowReads(Operations):
         if request.at_version is not None:
             return (await fitted(view, budget_tokens, None))[0] if is_fitted else view
         if is_fitted or replica.machine.follows_newer_policy(context):
-            view, context.fitted = await fitted(view, budget_tokens, context.fitted)
+            view, fitting = await fitted(view, budget_tokens, entry.fitted.fitting)
+            entry.fitted = Fitted(fitting, items_bytes(view.stored))
+        elif entry.fitted.fitting is not None:
+            entry.fitted = Fitted()
         return view
 
     def window_state(self, replica: Replica, context: Context) -> bytes:
@@ -589,29 +426,48 @@ def may_exceed(view: WindowView, model: str | None) -> bool:
     return 0 < budget < max(GROWTH_MAX * tokens, view.window.size_bytes)
 
 
+async def _fits(count: OtherCount, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
+    """Whether the window fits `model`, as it is at the call. Brings `count` up to date."""
+    if view.epoch != count.epoch:
+        count.epoch, count.position, count.tokens = view.epoch, 0, 0
+    meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
+    items = await _recounted(
+        view.window.items_from(count.position), wanted, view.preamble, preparer
+    )
+    if meta.window.preamble.digest != count.digest:
+        count.sizes = await count_preamble(view.preamble, wanted.tokenizer)
+        count.digest = meta.window.preamble.digest
+    tokens = count.tokens + sum(item.tokens for item in items)
+    sealed = items[: max(0, view.sealed_count - count.position)]
+    count.position += len(sealed)
+    count.tokens += sum(item.tokens for item in sealed)
+    sizes = count.sizes.sent_in(view.format)
+    count.has_exceeded = tokens > messages_budget(_as_if(meta, wanted, sizes))
+    return not count.has_exceeded
+
+
 async def fitted_to_model(
-    view: WindowView, model: str, preparer: MessagePreparer, context: Context
-) -> WindowView:
-    """The view if it fits `model`; otherwise fitted to it, with that model's counts. The context
-    keeps the counts, so that the next read counts and fits only new messages."""
-    view, wanted, last = view.copy(), defaults_for(model, Defaults()), context.recounted
-    if last is None or (last.model, last.digest) != (model, view.meta.window.preamble.digest):
+    view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
+) -> tuple[WindowView, Recounted]:
+    """The view if it fits `model`; otherwise fitted to it, with that model's counts. With the
+    `last` result, only new messages are counted and fitted."""
+    view, wanted = view.copy(), defaults_for(model, Defaults())
+    if (last.model, last.digest) != (model, view.meta.window.preamble.digest):
         sizes = await count_preamble(view.preamble, wanted.tokenizer)
-        last = Recounted(model, view.meta.window.preamble.digest, sizes, {})
+        last = Recounted(model, view.meta.window.preamble.digest, sizes)
     new = [item for item in view.window.items if item not in last.items]
     fresh = dict(zip(new, await _recounted(new, wanted, view.preamble, preparer), strict=True))
     counted = {item: fresh.get(item) or last.items[item] for item in view.window.items}
-    context.recounted = last = last._replace(items=counted)
+    last = last._replace(items=counted, size_bytes=2 * items_bytes(view.window))
     meta = _as_if(view.meta, wanted, sizes := last.sizes.sent_in(view.format))
     items = [counted[item] for item in view.window.items]
     if sum(item.tokens for item in items) <= messages_budget(meta):
-        return view
+        return view, last
     view.meta, view.preamble = meta, replace(view.preamble, sizes=sizes)
     view.plan = dataclasses.replace(view.plan, budget=messages_budget(meta))
     view.window = dataclasses.replace(view.window, recent=items)
     view, fitting = await fitted(view, None, last.fitting)
-    context.recounted = last._replace(fitting=fitting)
-    return view
+    return view, last._replace(fitting=fitting)
 
 
 def _is_own(config: Config, model: str) -> bool:

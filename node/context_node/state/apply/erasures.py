@@ -441,7 +441,6 @@ def _rewrite_window(
         items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
-    context.recounted = None
     meta.version += 1
     meta.history.erased_version = meta.version
     context.mark_replaced(meta.version, 0, meta.last_seq)

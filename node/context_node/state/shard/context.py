@@ -32,7 +32,6 @@ from context_node.state.shard.open_messages import (
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
 from context_windows.compaction.compactors import Run, rewritten
-from context_windows.compaction.fitting import Fitting
 from context_windows.compaction.limits import Limits
 from context_windows.compaction.plan import Plan
 from context_windows.messages.rewrites import Rewrite, with_rewrite
@@ -48,7 +47,7 @@ from context_windows.window.extents import (
     without_shared,
 )
 from context_windows.window.items import Item, info_decoder
-from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.window import Totals, UnloadedPrefix, Window
 
@@ -474,18 +473,6 @@ class KeyRow(msgspec.Struct, frozen=True, array_like=True):
     result: CommandResult
 
 
-class Recounted(NamedTuple):
-    """What the last read for a model that takes less has counted, for the next such read."""
-
-    model: str
-    digest: bytes
-    """Of the preamble that has these `sizes`."""
-    sizes: Sizes
-    items: dict[Item, Item]
-    """The window's items, and the same as the model counts them."""
-    fitting: Fitting | None = None
-
-
 class Epoch(NamedTuple):
     """While a context's epoch is the same, the first `sealed_count` items of its window have only
     grown at their end. All replicas agree on it, also after a restart."""
@@ -508,9 +495,6 @@ class Context:
     fresh_ids: dict[str, IdRow] = field(default_factory=dict)
     fresh_keys: dict[str, KeyRow] = field(default_factory=dict)
     tail: list[MessageRow] = field(default_factory=list)
-    fitted: Fitting | None = None
-    """The window of the last read with another budget, for the next such read."""
-    recounted: Recounted | None = None
     plan: Plan | None = None
     preamble: Preamble = NO_PREAMBLE
     """Its own instructions and tools. They have a row of their own."""
@@ -632,7 +616,6 @@ class Context:
 
     def unload_prefix(self, rows: Rows) -> None:
         """Drop from memory what an append does not need, as far as `rows` can read it again."""
-        self.fitted = self.recounted = None
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 

@@ -346,7 +346,7 @@ class ShardState:
         is_trimmed: bool = False,
         margin: int | None = None,
     ) -> None:
-        """The window changed before its end: drop its cached data and store it for `at_version`.
+        """The window changed before its end: drop its cached extents and store it for `at_version`.
         `command` is the reason for changes that are not from the compaction; see `Why`.
         `base_version` is as in `RewriteRecord`. `changed_seq` is the first message behind a change
         that the window's old and new extents do not show. It has taken out the `hidden` ones.
@@ -358,7 +358,6 @@ class ShardState:
         if window.extents is None or meta.window.preamble.version is None:
             changed_seq = 0
         before, window.extents = window.extents or [], None
-        context.fitted = None
         context.mark_stable()
         window.rewritten_version = meta.version
         changes = changed_seq, first_change(before, context.window_extents())

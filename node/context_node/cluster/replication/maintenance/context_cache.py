@@ -26,8 +26,6 @@ def context_bytes(context: Context) -> int:
     size += len(context.preamble.instructions) + len(context.preamble.tools)
     if context.meta.opened:
         size += sum([len(body) for _, body, _ in context.tail])
-    if context.recounted is not None:
-        size += loaded
     return size
 
 
