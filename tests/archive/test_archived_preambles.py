@@ -35,7 +35,7 @@ def test_appends_do_not_write_them_again_unless_the_archive_has_lost_them(
             )
             await node.archived()
             replica = node.life.node.shards.replica_for("talk")
-            await replica.stored()
+            await replica.flusher.stored()
             assert len(replica.store.context_by_id("talk").record) < 1_000
             for is_lost in (False, True):
                 if is_lost:  # as after the restore of a backup

@@ -305,7 +305,7 @@ def test_a_lower_limit_trims_messages_that_were_archived_before(dsn: str, tmp_pa
             await node.archived()
             assert node.trimmed_seq("talk") == 25
             stored = node.life.node.shards.replica_for("talk")
-            await stored.stored()
+            await stored.flusher.stored()
             context = stored.context("talk")
             assert context is not None
             assert len(stored.store.page(context.ordinal, 1, 30, 30)) == 5

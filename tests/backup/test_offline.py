@@ -268,7 +268,7 @@ async def test_h8_the_log_completes_a_fork_of_a_repaired_state_and_erases_its_me
     replica.machine.has_trimmed = True
 
     def keep_state() -> None:
-        replica.flush()
+        replica.flusher.flush()
         replica.store.backup(behind)
 
     await old.service.forks.fork_context("chat", Fork(), "fork", on_progress=keep_state)

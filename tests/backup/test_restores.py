@@ -213,7 +213,7 @@ def test_a_replica_stores_the_restored_rows_before_it_applies_a_write(tmp_path: 
 
             # As a follower whose checkpoint runs when the last entry arrives.
             replica = both.new.engine.replicas[0]
-            async with replica.storing:
+            async with replica.flusher.lock:
                 ending = replica.propose(EndRestore(0, rows.name, 1))
                 await until(lambda: bool(replica.deferred), "the entry to be committed")
                 assert not ending.done()

@@ -63,7 +63,7 @@ def test_w5_a_comparison_finds_the_node_with_one_wrong_byte(tmp_path: Path) -> N
         other = next(node for node in cluster.nodes if node is not leading)
         replica = other.engine.replicas[0]
         assert (await cluster_admin(other).compare(0)).is_equal
-        await replica.stored()
+        await replica.flusher.stored()
         change_messages(replica.store, b'"text"}', b'"tixt"}')
         found = await cluster_admin(cluster.nodes[0]).compare(0)
         assert not found.is_equal

@@ -123,7 +123,7 @@ class Twins:
                 self.deltas + bool(delta),
             )
             if rng.random() < 0.2:
-                await self.replica.stored()
+                await self.replica.flusher.stored()
             if rng.random() < 0.2:
                 assert (await self.api.call("POST", *request)).json["version"] == saved.version
             if rng.random() < 0.1 and form["open"]:
@@ -199,7 +199,7 @@ async def test_a_delta_costs_what_is_new(tmp_path: Path, monkeypatch: pytest.Mon
         await appended(api, "c", 100)
         version = await begin(api, " ".join(map(str, range(5_000))))
         version = (await grow(api, version, " and")).json["version"]
-        await replica.stored()
+        await replica.flusher.stored()
         sizes, propose = [], Replica.propose
 
         def measured(self: Replica, command: Any) -> Any:

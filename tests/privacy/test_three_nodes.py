@@ -44,7 +44,7 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
         await service.forks.fork_context("ana", Fork(), "fork")
 
         async def are_quiesced() -> bool:
-            return all(one.is_quiesced and not one.has_changes for one in replicas)
+            return all(one.is_quiesced and not one.flusher.has_changes for one in replicas)
 
         async def have_expired() -> bool:
             keys = [one.store.query("SELECT 1 FROM keys") for one in replicas]

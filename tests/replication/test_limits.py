@@ -317,10 +317,10 @@ def test_s2_the_unstored_changes_of_all_shards_are_bounded(tmp_path: Path) -> No
         assert maintenance.flushes == 0
         for number in range(40):
             await append(node.service, f"c{number}", "x" * 1_000)
-        assert all(replica.has_changes for replica in replicas)
-        async with replicas[0].storing:
+        assert all(replica.flusher.has_changes for replica in replicas)
+        async with replicas[0].flusher.lock:
             await maintenance.round()
-        assert [replica.has_changes for replica in replicas] == [True, False, False, False]
+        assert [replica.flusher.has_changes for replica in replicas] == [True, False, False, False]
         assert maintenance.dirty_bytes == 0, "changes that cannot be flushed now are not counted"
         await maintenance.round()
         assert maintenance.dirty_bytes == replicas[0].machine.changes.pending_bytes > 0

@@ -65,7 +65,7 @@ async def test_pending_and_stored_messages_get_the_same_results(tmp_path: Path) 
         queries = "the fee agreed", "東京", 'NEAR("the" OR *', "", "?!", "\0 col:the^"
         flushes = node.maintenance.flushes
         pending = [await service.searches.search("chat", text, 10) for text in queries]
-        assert node.replicas[0].has_changes and node.maintenance.flushes == flushes
+        assert node.replicas[0].flusher.has_changes and node.maintenance.flushes == flushes
 
         await node.flush_all()
 

@@ -91,8 +91,8 @@ class Shaken:
         else:
             await self._move()
         for shard, replica in self.node.engine.replicas.items():
-            async with replica.storing:
-                replica.flush()
+            async with replica.flusher.lock:
+                replica.flusher.flush()
             assert replica.store.digest() == self.tape.digest(shard, replica.applied_index), (
                 f"shard {shard} after {what}"
             )

@@ -92,9 +92,9 @@ def test_w5_all_reads_are_the_same_after_a_replay_of_the_log(tmp_path: Path) -> 
     async def check() -> None:
         node = await life(tmp_path, maintenance=BY_HAND).start()
         await write_all_kinds(node.service)
-        assert all(replica.stored_index < replica.applied_index for replica in node.replicas), (
-            "the databases already have the changes"
-        )
+        assert all(
+            replica.flusher.stored_index < replica.applied_index for replica in node.replicas
+        ), "the databases already have the changes"
         ids = ["small", "named", "empty", "plain", "tools", "gone"]  # a list would flush
         before = await everything(node.service, ids)
         for _ in range(3):
@@ -299,7 +299,7 @@ def test_w6_an_append_while_a_rebuild_waits_stays_in_the_window(tmp_path: Path) 
         for text in ("one", "two", "three"):
             await append(node.service, "a", text)
         replica = node.node.shards.replica_for("a")
-        async with replica.storing:
+        async with replica.flusher.lock:
             rebuild = asyncio.create_task(
                 node.service.compactions.compact("a", Compact(rebuild=True))
             )

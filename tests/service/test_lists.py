@@ -103,7 +103,7 @@ def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -
                 with suppress(ApiError):
                     views.append(await node.service.reads.get_context(context_id))
             sources = [*filter(None, (view.metadata.get("forked_from") for view in views))]
-            stored = [replica.stored_index for replica in node.replicas]
+            stored = [replica.flusher.stored_index for replica in node.replicas]
             for _ in range(12):
                 asked: dict[str, Any] = {
                     "order": rng.choice(["id", "-updated_at", *["-last_message_at"] * 2]),
@@ -116,7 +116,7 @@ def test_h5_lists_equal_a_model_among_writes_flushes_and_kills(tmp_path: Path) -
                 found = await list_ids(node.service, rng.choice([1, 3, 50]), **asked)
                 assert found == model_list(views, asked), asked
                 listed += len(found)
-            assert [replica.stored_index for replica in node.replicas] == stored
+            assert [replica.flusher.stored_index for replica in node.replicas] == stored
         assert listed > 500
         await node.stop()
 

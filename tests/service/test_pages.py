@@ -347,7 +347,7 @@ def test_s1_many_short_ranges_of_a_history_are_read_in_slices(
 
         assert [row.seq for row in rows] == list(range(1, 20, 2))
         assert len(slices) == 9
-        assert replica.has_changes, "messages that are not stored yet come from memory"
+        assert replica.flusher.has_changes, "messages that are not stored yet come from memory"
         await node.stop()
 
     run(check())

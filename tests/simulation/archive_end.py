@@ -78,7 +78,7 @@ def _behind(world: World) -> list[str]:
     if len(leaders) < world.lives[0].options().shards:
         found.append("a shard without a leader")
     for replica in leaders:
-        replica.flush()
+        replica.flusher.flush()
         found += [str(key) for key in replica.machine.erasures]
         contexts: list[Context | None] = [
             replica.context(row.id) for row in replica.store.list_contexts(limit=100)

@@ -264,7 +264,7 @@ def _compare_replicas(world: World, validator: Validator) -> None:
     digests: dict[int, dict[tuple[int, bytes], str]] = {}
     for life in world.lives:
         for replica in life.replicas:
-            replica.flush()
+            replica.flusher.flush()
             digests.setdefault(replica.shard, {})[replica.store.digest()] = life.name
             disk = validator.disk(life.node.store.log)  # type: ignore[union-attr, arg-type]
             model = disk.shards[replica.shard]

@@ -55,7 +55,7 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
                 *(node.service.appends.append(f"c{n}", request()) for n in range(30))
             )
             await node.maintenance.round()
-        assert not any(replica.has_changes for replica in node.replicas)
+        assert not any(replica.flusher.has_changes for replica in node.replicas)
         stored = shard_bytes(folder)
         await node.stop()
 

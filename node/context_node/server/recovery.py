@@ -112,7 +112,7 @@ class Recovery:
                     replica.is_healthy
                     and replica.machine.changes.pending_bytes > self.options.maintenance.flush_bytes
                 ):
-                    replica.flush()
+                    replica.flusher.flush()
             await asyncio.sleep(0.001)
         if self.cluster is None and not all(replica.is_only_voter for replica in replicas.values()):
             self.store.close()

@@ -131,7 +131,7 @@ def same_context(replica: Replica, context: Context) -> Context | None:
 async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
     """This node's replica of a shard, with all acknowledged writes in its database."""
     replica = await shards.current(shard)
-    await replica.stored()
+    await replica.flusher.stored()
     return replica
 
 

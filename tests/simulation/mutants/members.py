@@ -2,6 +2,7 @@
 
 from support.contexts.planted import Mutant
 
+FLUSHER = "context_node.cluster.replication.flusher"
 REPLICA = "context_node.cluster.replication.replica"
 ENGINE = "context_node.cluster.replication.engine"
 REPLICA_STORE = "context_node.cluster.replication.replica_store"
@@ -13,9 +14,9 @@ MUTANTS = (
         "P8; etcd #7280",
         (
             (
-                REPLICA,
-                "state_changes(machine, self.applied_index, self.applied_term, self.conf_state)",
-                "state_changes(machine, self.applied_index, self.applied_term, self.store.applied().conf_state or self.conf_state)",
+                FLUSHER,
+                "state_changes(machine, index, term, source.conf_state)",
+                "state_changes(machine, index, term, self._store.applied().conf_state or source.conf_state)",
             ),
         ),
     ),

@@ -10,7 +10,7 @@ LOG = "context_node.storage.log.log_store"
 LOG_WRITER = "context_node.cluster.replication.engine"
 PENDING = "context_node.cluster.replication.pending"
 LOG_FILE = "context_node.storage.log.log_file"
-REPLICA = "context_node.cluster.replication.replica"
+FLUSHER = "context_node.cluster.replication.flusher"
 
 MUTANTS = (
     Mutant(
@@ -148,8 +148,8 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        index, term = replica.durable_index, replica.durable_term\n",
-                "        index, term = replica.stored_index, replica.stored_term\n",
+                "        index, term = replica.flusher.durable_index, replica.flusher.durable_term\n",
+                "        index, term = replica.flusher.stored_index, replica.flusher.stored_term\n",
             ),
         ),
     ),
@@ -160,7 +160,7 @@ MUTANTS = (
             (
                 MAINTENANCE,
                 "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
-                "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n        stored = (replica.stored_index, replica.stored_term)\n",
+                "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n        stored = (replica.flusher.stored_index, replica.flusher.stored_term)\n",
             ),
         ),
     ),
@@ -181,8 +181,8 @@ MUTANTS = (
         (
             (
                 MAINTENANCE,
-                "        if is_done:\n            replica.note_durable",
-                "        if True:\n            replica.note_durable",
+                "        if is_done:\n            replica.flusher.note_durable",
+                "        if True:\n            replica.flusher.note_durable",
             ),
             (MAINTENANCE, "        return bool(is_done)\n", "        return True\n"),
         ),
@@ -202,9 +202,9 @@ MUTANTS = (
         "I16; the postmortem of etcd 3.5",
         (
             (
-                REPLICA,
-                "state_changes(machine, self.applied_index, self.applied_term, self.conf_state)",
-                "state_changes(machine, max(self.stored_index, self.applied_index - 1), self.applied_term, self.conf_state)",
+                FLUSHER,
+                "state_changes(machine, index, term, source.conf_state)",
+                "state_changes(machine, max(self.stored_index, index - 1), term, source.conf_state)",
             ),
         ),
     ),

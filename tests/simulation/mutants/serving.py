@@ -2,6 +2,7 @@
 
 from support.contexts.planted import Mutant
 
+FLUSHER = "context_node.cluster.replication.flusher"
 REPLICA = "context_node.cluster.replication.replica"
 PROPOSALS = "context_node.cluster.replication.pending"
 READ_INDEX = "context_node.cluster.replication.pending"
@@ -208,10 +209,10 @@ MUTANTS = (
         "I14; CockroachDB #36353",
         (
             (
-                REPLICA,
-                "        changes = state_changes(machine, self.applied_index, self.applied_term, self.conf_state)\n        self.store.flush(changes)\n",
-                "        changes = state_changes(machine, self.applied_index, self.applied_term, self.conf_state)\n"
-                "        if self.applied_index % 7:\n            self.store.flush(changes)\n",
+                FLUSHER,
+                "        changes = state_changes(machine, index, term, source.conf_state)\n        self._store.flush(changes)\n",
+                "        changes = state_changes(machine, index, term, source.conf_state)\n"
+                "        if index % 7:\n            self._store.flush(changes)\n",
             ),
         ),
     ),

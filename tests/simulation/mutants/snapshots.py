@@ -57,7 +57,7 @@ MUTANTS = (
         (
             (
                 REPLICA_STORE,
-                "        await replica.stored()\n        return await snapshots.take(replica.store, path, self._worker, self.directory.disk)\n",
+                "        await replica.flusher.stored()\n        return await snapshots.take(replica.store, path, self._worker, self.directory.disk)\n",
                 "        snapshot = await snapshots.take(replica.store, path, self._worker, self.directory.disk)\n"
                 "        from msgspec.structs import replace as changed\n"
                 "        snapshot.manifest = changed(snapshot.manifest, index=replica.applied_index, term=replica.applied_term)\n"

@@ -18,11 +18,11 @@ T = TypeVar("T")
 
 
 class _Leader(HistoryReader):
-    """What the service needs of a replica, its store and its history."""
+    """What the service needs of a replica, its store, its flusher and its history."""
 
     def __init__(self, shard: StoredShard) -> None:
         self._shard = shard
-        self.store = self
+        self.store = self.flusher = self
         self.machine = shard.machine
         self.loader = WindowLoader(self, _keep_counts, RULES.window_items_max)
 

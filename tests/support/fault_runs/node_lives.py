@@ -267,8 +267,8 @@ class Fleet:
             if client.sent:
                 await self._validate_client(node.service, client)
         for shard, replica in node.engine.replicas.items():
-            async with replica.storing:
-                replica.flush()
+            async with replica.flusher.lock:
+                replica.flusher.flush()
             self.figures.states_compared += 1
             if replica.store.digest() != self.tape.digest(shard, replica.applied_index):
                 raise Broken(f"the state of shard {shard} does not follow from its entries (W5)")

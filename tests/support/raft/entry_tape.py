@@ -76,8 +76,8 @@ class EntryTape:
         known = self.entries.get(shard, {})
         replica.apply([known[at] for at in range(FIRST_INDEX + 1, index + 1)], 0.0)
         # Lets the flush store the applied index even if no entry was applied.
-        replica.stored_index = FIRST_INDEX - 1
-        replica.flush()
+        replica.flusher.stored_index = FIRST_INDEX - 1
+        replica.flusher.flush()
         digest = store.digest()
         store.close()
         disk.close()

@@ -78,15 +78,15 @@ class ConsistencyChecks:
         taken[mark] = None
         while len(taken) > KEPT:
             del taken[next(iter(taken))]
-        if replica.storing.locked():
+        if replica.flusher.lock.locked():
             taken[mark] = StateDigest(replica.applied_index, b"")
             return
-        replica.flush()
+        replica.flusher.flush()
         self.spawn(self._hash(replica, mark, replica.applied_index), "compare")
 
     async def _hash(self, replica: Replica, mark: str, index: int) -> None:
         digest = b""
-        async with replica.storing:
+        async with replica.flusher.lock:
             if replica.failure is None:
                 try:
                     at, found = await self.worker.run(replica.store.digest)

@@ -7,6 +7,6 @@
 
 `engine` is the main loop. It drives each `replica`: a Raft group with its state machine, its
 database and its pending requests. The engine makes the records of all replicas durable together.
-`replica_store` opens, creates and removes replicas, and `maintenance` bounds their memory and
-files.
+Later, a `flusher` writes what its replica has applied to the database. `replica_store` opens,
+creates and removes replicas, and `maintenance` bounds their memory and files.
 """

@@ -2,9 +2,7 @@
 requests.
 
 Committed entries are applied in order. The data that a command needs is loaded first, and the
-result follows last (P4). The engine drives the replica.
-
-Invariant: `machine.changes` contains exactly the changes of the entries after `stored_index`.
+result follows last (P4). The engine drives the replica, and its `Flusher` stores the changes.
 """
 
 import asyncio
@@ -37,6 +35,7 @@ from context_node.cluster.replication.copies import (
     work_on_copy,
 )
 from context_node.cluster.replication.disk_room import DiskRoom
+from context_node.cluster.replication.flusher import Flusher
 from context_node.cluster.replication.pending import (
     ApplyPace,
     HeldMessages,
@@ -89,11 +88,10 @@ from context_node.state.shard.context import (
     WindowLoad,
 )
 from context_node.state.shard.shard_state import CommandOutcome, Event
-from context_node.storage.databases.prepared_rows import Step
-from context_node.storage.databases.rows import Applied, ContextRow, state_changes
+from context_node.storage.databases.rows import Applied, ContextRow
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
-from context_node.storage.errors import StorageCorrupt, StorageError
+from context_node.storage.errors import StorageError
 from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.node")
@@ -111,13 +109,6 @@ APPENDED_MAX = 400
 
 BATCH_ENTRIES, BATCH_ENTRY_BYTES = 32, 16 << 10
 """Number of entries at which a follower applies them before its next tick, and the size of one."""
-
-FLUSH_PREPARATIONS = 3
-"""How often a flush is prepared while more changes arrive. Then it holds them up."""
-
-SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
-"""Size of the messages that are prepared for a flush in one turn, and of one that needs a thread.
-Smaller ones are faster on the event loop, which a thread would keep from the interpreter's lock."""
 
 SCANNED_AT_ONCE = 200
 """Number of contexts that a scan yields before other tasks run."""
@@ -143,7 +134,7 @@ class Replica:
 
     - `on_work`: the group has work for the engine.
     - `on_event`: a context has changed.
-    - `on_storage_error`: a flush for a read failed.
+    - `on_storage_error`: see `Flusher`.
     - `on_compared`: a `Compare` entry with this mark was applied, and it is the entry at
       `applied_index`.
     - `level`: the feature level. Commands of a later revision may not be proposed.
@@ -176,22 +167,8 @@ class Replica:
         self.applied_index = applied.index
         """The newest entry that the state machine has applied. Its effects are in memory."""
         self.applied_term = applied.term
-        self.stored_index = applied.index
-        """The newest entry whose effects were written to the database, maybe without a sync."""
-        self.stored_term = applied.term
-        self.durable_index = applied.index
-        """The newest entry whose effects the database has synced. The log may be truncated up to
-        here (P7)."""
-        self.durable_term = applied.term
         self._take_members(applied.conf_state)
-        self.members_index = applied.index
-        """The entry of the newest configuration applied since the start. After a crash it counts
-        only if it is known to be committed, so maintenance makes it durable soon."""
-        self.storing = asyncio.Lock()
-        """Held while a worker checkpoints, vacuums or hashes the database. No flush may run
-        then."""
-        self.dirty_since: float | None = None
-        """When the oldest change was applied that is not in the database; None without changes."""
+        self.flusher = Flusher(machine, store, self, on_storage_error)
         self.queued_bytes_max = options.queued_bytes_max
         self.failure: str | None = None
         """Why the replica has stopped, as a sentence for clients; None while it works."""
@@ -220,7 +197,6 @@ class Replica:
         """Number of the messages that were appended since then."""
         self._on_work = on_work
         self._on_event = on_event
-        self._on_storage_error = on_storage_error
         self._on_compared = on_compared
         self._proposals = Proposals()
         self.reads = PendingReads(group)
@@ -390,7 +366,7 @@ class Replica:
             proposal = self._proposals.at(index)
             if kind != EntryKind.NORMAL:
                 self._take_members(self.group.apply_conf_change(index))
-                self.members_index = index
+                self.flusher.note_members(index)
             elif data and not self._apply_command(index, term, data, proposal):
                 self.deferred = committed[position:]
                 self._loop.call_later(DEFER_S, self._on_work, self)
@@ -405,8 +381,7 @@ class Replica:
             self.is_batch_due = False
             self.group.applied(self.applied_index)
             self.reads.let_go(self.applied_index)
-            if self.dirty_since is None:
-                self.dirty_since = now
+            self.flusher.note_changes(now)
 
     def _may_batch(self, committed: Sequence[CommittedEntry]) -> bool:
         """Whether these entries can wait for the next tick with the `deferred` ones, because nobody
@@ -434,7 +409,7 @@ class Replica:
         if not is_own:
             self.room.charge(command, len(data))
         if reads_rows:
-            self.flush()
+            self.flusher.flush()
         recorded = len(self.machine.changes.audit)
         if copied is None:
             whole = without_references(command, self.context, self.store) if reads_rows else command
@@ -461,11 +436,11 @@ class Replica:
         needs_rest = is_long or self._appended > APPENDED_MAX
         if self._pace is not None and (reads_rows or needs_rest):
             self._pace.pause(self.shard, is_long=needs_rest)
-        if reads_rows or (is_long and not (self.storing.locked() or self._flush_work())):
+        if reads_rows or (is_long and not (self.flusher.lock.locked() or self.flusher.steps())):
             # Readers take earlier messages and windows from the database. And only a window that
             # is stored can leave memory.
             self.applied_index, self.applied_term = index, term
-            self.flush()
+            self.flusher.flush()
         if proposal is not None and is_own and not proposal.result.done():
             proposal.result.set_result(result)
         return True
@@ -481,19 +456,19 @@ class Replica:
                 # It is no part of the request in whose callback the entry was committed.
                 self._applying = self._loop.create_task(work, context=TaskContext())
         is_applying = self._applying is not None and not self._applying.done()
-        return is_applying or (reads_rows and self.storing.locked())
+        return is_applying or (reads_rows and self.flusher.lock.locked())
 
     def _long_work(
         self, index: int, command: Command, reads_rows: bool
     ) -> Coroutine[None, None, tuple[Machine, CommandOutcome] | None] | None:
         if isinstance(command, WindowCommand):
-            is_long = self._is_long(command) or (reads_rows and self._flush_work())
+            is_long = self._is_long(command) or (reads_rows and self.flusher.steps())
             return self._apply_to_copy(index, command) if is_long else None
-        return self._prepare_alone() if type(command) is Compare and self._flush_work() else None
+        return self._prepare_alone() if type(command) is Compare and self.flusher.steps() else None
 
     async def _prepare_alone(self) -> None:
-        async with self.storing:
-            await self.prepare_flush()
+        async with self.flusher.lock:
+            await self.flusher.prepare()
 
     async def _apply_to_copy(
         self, index: int, command: WindowCommand
@@ -653,11 +628,15 @@ class Replica:
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
         """The result of a job that gets a copy of the state machine with this context. It runs in a
-        thread if it `is_long`, or the context is. Raises as `stored`, and what the job raises."""
+        thread if it `is_long`, or the context is. Raises as `Flusher.stored`, and what the job
+        raises."""
         context = self.context(context_id)
         is_long |= context is not None and has_long_history(context.meta)
-        async with self._pace.copying if is_long and self._pace else nullcontext(), self.storing:
-            await self._store_all()
+        async with (
+            self._pace.copying if is_long and self._pace else nullcontext(),
+            self.flusher.lock,
+        ):
+            await self.flusher.store_all()
             items = items_in_memory(self.context(context_id))
             work = partial(work_on_copy, self.store, context_id, items, job)
             return await asyncio.to_thread(work) if is_long else work()
@@ -706,69 +685,3 @@ class Replica:
         rows = self.store.messages(ordinal, ranges)
         self._loaded_bytes += sum([len(body) for _, body, _ in rows])
         return rows
-
-    # --- storing ------------------------------------------------------------------------------
-
-    @property
-    def has_changes(self) -> bool:
-        """Whether the database lacks effects of applied entries."""
-        return self.stored_index < self.applied_index
-
-    def note_durable(self, index: int, term: int) -> None:
-        """The database has fsynced everything up to entry `index` of `term`."""
-        self.durable_index, self.durable_term = index, term
-
-    async def stored(self) -> None:
-        """Flush once no other job uses the database, so that applied state can be read from it.
-        Raises `Unavailable`."""
-        if self.failure is None and not self.has_changes:
-            return
-        async with self.storing:
-            await self._store_all()
-
-    async def _store_all(self) -> None:
-        await self.prepare_flush()
-        if self.failure is not None:
-            raise Unavailable(self.failure)
-        try:
-            self.flush()
-        except StorageError as error:
-            self._on_storage_error(error)
-            if isinstance(error, StorageCorrupt):
-                raise
-            raise Unavailable(
-                "The disk refuses a write that this read needs; try again later.", retry_after_s=1
-            ) from error
-
-    async def prepare_flush(self, after_slice: Callable[[], object] = lambda: None) -> None:
-        """Do most of the work of a large flush in slices. The caller holds `storing`."""
-        for _ in range(FLUSH_PREPARATIONS):
-            if not (steps := self._flush_work()):
-                return
-            sliced_bytes = 0
-            for size_bytes, run in steps:
-                if size_bytes > THREAD_ABOVE_BYTES:
-                    await asyncio.to_thread(run)
-                    continue
-                run()
-                if (sliced_bytes := sliced_bytes + size_bytes) >= SLICE_BYTES:
-                    sliced_bytes = 0
-                    after_slice()
-                    await asyncio.sleep(0)
-
-    def _flush_work(self) -> list[Step]:
-        return self.store.prepared.steps_for(self.machine.changes)
-
-    def flush(self) -> None:
-        """Write applied changes to the state database, in one transaction with the applied index.
-        Without fsync: the log has them."""
-        if not self.has_changes:
-            return
-        machine = self.machine
-        changes = state_changes(machine, self.applied_index, self.applied_term, self.conf_state)
-        self.store.flush(changes)
-        for context in machine.changes.contexts.values():
-            context.note_stored()
-        machine.changes = type(machine.changes)()
-        self.stored_index, self.stored_term = self.applied_index, self.applied_term
-        self.dirty_since = None

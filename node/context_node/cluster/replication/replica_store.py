@@ -359,7 +359,7 @@ class ReplicaStore:
         engine.remove(replica, "This replica starts over; try again shortly.")
 
         def keep_vote(log: LogStore) -> None:
-            commit = max(min(status.commit, status.persisted), replica.durable_index)
+            commit = max(min(status.commit, status.persisted), replica.flusher.durable_index)
             log.truncate(shard, 0, 0, HardState(status.term, status.vote, commit))
 
         engine.with_log(keep_vote)
@@ -370,7 +370,7 @@ class ReplicaStore:
 
     async def _close_store(self, replica: Replica) -> None:
         """Close a replica's database after pending maintenance jobs."""
-        async with replica.storing:
+        async with replica.flusher.lock:
             await self._worker.run(lambda: None)
             with suppress(StorageCorrupt):  # it is removed, or checked when it is opened
                 replica.store.close()
@@ -382,7 +382,7 @@ class ReplicaStore:
         ones."""
         replica = self.shards.replica(shard)
         path = self.directory.state_path(shard, f"snapshot-{self._random_bytes(4).hex()}")
-        await replica.stored()
+        await replica.flusher.stored()
         return await snapshots.take(replica.store, path, self._worker, self.directory.disk)
 
     def incoming_snapshot(self, manifest: Manifest) -> IncomingSnapshot:

@@ -296,7 +296,7 @@ class Copier:
     async def _copy_erasures(self, replica: Replica, led: LedShard) -> TurnResult:
         """Copy the next records of erasures, which restores repeat."""
         if replica.machine.changes.audit:
-            await replica.stored()
+            await replica.flusher.stored()
         if replica.store.query(NEWEST)[0][0] == (led.last_erasure or 0):
             return TurnResult()
         if led.last_erasure is None:

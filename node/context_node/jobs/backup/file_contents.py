@@ -52,7 +52,7 @@ async def read_content(replica: Replica, bucket: Destination | None, span: Span)
             offset = numbers.start * CHUNK_BYTES
             return b"".join(chunks)[start - offset : stop - offset]
         await replica.read_barrier()
-        await replica.stored()
+        await replica.flusher.stored()
         if replica.store.files.holder(digest) is None:
             return None
     raise Unavailable(

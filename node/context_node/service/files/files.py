@@ -330,7 +330,7 @@ class Files(Operations):
         replica = self.shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
-            await replica.stored()
+            await replica.flusher.stored()
         results = []
         try:
             for _, number, chunk in split_chunks(digest, start, data):

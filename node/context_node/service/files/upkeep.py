@@ -151,17 +151,17 @@ class FileMover:
             await self._delete_orphans(replica, term)
             led.search_at_s = now_s + (SEARCH_INTERVAL_S if led.searches else SECOND_SEARCH_S)
             led.searches += 1
-        if led.moved_index != replica.stored_index:
+        if led.moved_index != replica.flusher.stored_index:
             found = replica.store.files.to_move(MOVES_PER_TURN)
             if not found:
-                led.moved_index = replica.stored_index
+                led.moved_index = replica.flusher.stored_index
                 return
             damaged = [
                 digest
                 for digest, size in found
                 if not await self._move(replica, term, digest, size)
             ]
-            await replica.stored()
+            await replica.flusher.stored()
             if damaged:
                 raise BackupDamaged(f"The file {damaged[0].hex()} does not match its hash here.")
 
@@ -195,7 +195,7 @@ class FileMover:
         """Delete the objects of this and earlier terms that the shard does not name. A name is
         proposed only in its own term, so none of them can follow the empty command here."""
         accepted(await replica.propose(EndUpload(self.now_ms(), b"", "")))
-        await replica.stored()
+        await replica.flusher.stored()
         async for file in self.bucket.files(self._folder(replica)):
             name = _NAME.match(file.path)
             if not replica.is_healthy:

@@ -88,7 +88,7 @@ class Audit(Operations):
         """`newest_first` of a group's own events, and then of its restored ones."""
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:
-            await replica.stored()
+            await replica.flusher.stored()
         await take_turn()
         own = newest_first(wanted, before, limit, OWN, is_in_order=not replica.machine.reached_ms)
         restored = newest_first(wanted, before, limit, RESTORED, is_in_order=True)

@@ -167,7 +167,7 @@ class Expiry:
                 )
         if commands:
             await purge_all(replica, commands)
-            await replica.stored()  # or the next step would find them again
+            await replica.flusher.stored()  # or the next step would find them again
         return len(commands)
 
     async def _forget_keys(self, replica: Replica, progress: _Progress) -> bool:
@@ -182,6 +182,6 @@ class Expiry:
         if keys.oldest_at_ms < before_ms:
             command = ForgetKeys(now_ms, before_ms, progress.key_ordinal, keys.last)
             accepted(await replica.propose(command))
-            await replica.stored()  # so that no flush deletes more than one slice
+            await replica.flusher.stored()  # so that no flush deletes more than one slice
         progress.key_ordinal = keys.last + 1
         return True

@@ -99,7 +99,7 @@ class MessageErasures(Operations):
     async def _erase_message(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
-        await replica.stored()
+        await replica.flusher.stored()
         context = replica.context(context_id)
         if context is None or context.meta.incarnation != incarnation:
             raise not_found(context_id)

@@ -148,7 +148,7 @@ class Selections(Operations):
                 self.writes.purge_command(replica, name, actor, known) for name, known in contexts
             ]
             purged = await purge_all(replica, commands)
-            await replica.stored()
+            await replica.flusher.stored()
             return purged
 
     async def _stored_replica(self, shard: int) -> Replica:

@@ -111,10 +111,10 @@ class Backups(Operations):
         """`BackupInput.ask`. Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the
         query does not fit the data."""
         replica = self.shards.replica(shard)
-        if index_min is None or replica.stored_index < index_min:
+        if index_min is None or replica.flusher.stored_index < index_min:
             await replica.read_barrier()
-            await replica.stored()
-            if replica.stored_index < (index_min or 0):
+            await replica.flusher.stored()
+            if replica.flusher.stored_index < (index_min or 0):
                 raise Unprocessable("The cluster has lost data since the backup began.")
         if not isinstance(query, pages.EventsQuery):  # A restore reads them too.
             replica.machine.check_serves()
@@ -146,12 +146,12 @@ class Backups(Operations):
                 raise Unprocessable("These messages are not trimmed.")
             found = await self.histories.cold_messages(replica, context, query.first, last)
         if not found:
-            await replica.stored()  # The next page must know of the purge.
-            return pages.encode_response(replica.stored_index, None)
+            await replica.flusher.stored()  # The next page must know of the purge.
+            return pages.encode_response(replica.flusher.stored_index, None)
         packed = await self._paced(
             replica, lambda: [(one.seq, pack(one.body, one.info)) for one in found]
         )
-        return pages.encode_response(replica.stored_index, packed)
+        return pages.encode_response(replica.flusher.stored_index, packed)
 
     async def _file(self, replica: Replica, query: pages.FileQuery) -> bytes:
         row = replica.store.context_by_ordinal(query.ordinal)
@@ -169,10 +169,10 @@ class Backups(Operations):
                 data = b""
         if data is None:
             await replica.read_barrier()
-            await replica.stored()  # The next page must know that the file is gone.
-            return pages.encode_response(replica.stored_index, None)
+            await replica.flusher.stored()  # The next page must know that the file is gone.
+            return pages.encode_response(replica.flusher.stored_index, None)
         return await self._paced(
-            replica, partial(pages.encode_response, replica.stored_index, data)
+            replica, partial(pages.encode_response, replica.flusher.stored_index, data)
         )
 
     async def _paced(self, replica: Replica, job: Callable[[], Result]) -> Result:

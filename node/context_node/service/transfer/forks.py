@@ -246,7 +246,7 @@ class Forks(Operations):
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
         source = _unchanged(replica, source_id, point)
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
-        await replica.stored()
+        await replica.flusher.stored()
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(old, point, prompt_seq)
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
@@ -295,7 +295,7 @@ class Forks(Operations):
         """The next slice of a fork's past windows, as (version, record). Those of other branches
         become unknown, because their summaries have text that the fork must not get."""
         replica, _ = await find_context(self.shards, source_id)
-        await replica.stored()
+        await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
         branch, found, size = source.meta.tree.branch(point.seq), list[tuple[int, bytes]](), 0
         while size < SLICE_BYTES and len(found) < SLICE_ROWS:

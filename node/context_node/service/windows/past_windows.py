@@ -124,7 +124,7 @@ class PastWindows:
                 version=meta.version,
                 last_seq=meta.last_seq,
             )
-        await self._replica.stored()
+        await self._replica.flusher.stored()
         # As they are now: a save during the read would make this version gone.
         context = self._context
         opened = {at.seq: StoredMessage(*context.recent_row(at.seq)) for at in context.meta.opened}
@@ -382,7 +382,7 @@ class PastWindows:
         """Flush only if the database lacks a rewrite of the context: it takes longer than the
         read."""
         if any(row[0] == self._context.ordinal for row in self._replica.machine.changes.rewrites):
-            await self._replica.stored()
+            await self._replica.flusher.stored()
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:

@@ -571,7 +571,7 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
     explanation = await in_thread(Explanation, view.window.items, view.last_seq, branch, hidden)
     if view.window is not view.stored:
         explanation.leave_out(view.stored.items)
-    await replica.stored()
+    await replica.flusher.stored()
     unknown_to = 0
     rewrite: RewriteRecord | None = None
     for count in range(REWRITES_MAX + 1):

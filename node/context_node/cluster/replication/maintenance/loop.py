@@ -123,10 +123,10 @@ class Maintenance:
     async def _sweep_files(self) -> None:
         """Delete unused contents of files. Ends with the first shard that has some."""
         due = [one for one in self._engine.replicas.values() if one.store.has_files_to_sweep]
-        due = [one for one in due if one.is_healthy and not one.storing.locked()]
+        due = [one for one in due if one.is_healthy and not one.flusher.lock.locked()]
         for replica in due:
             written = 0
-            async with replica.storing:
+            async with replica.flusher.lock:
                 if replica.failure is None:
                     job = partial(replica.store.sweep_files, self._step_bytes())
                     written = await self._worker.run(job)
@@ -141,8 +141,8 @@ class Maintenance:
         for replica in self._engine.replicas.values():
             store = replica.store
             is_due = store.spare_bytes >= max(SMALL_BYTES, share * store.file_bytes)
-            if is_due and replica.is_healthy and not replica.storing.locked():
-                async with replica.storing:
+            if is_due and replica.is_healthy and not replica.flusher.lock.locked():
+                async with replica.flusher.lock:
                     await self._worker.run(partial(store.shrink, self._step_bytes()))
                 self._is_idle = False
                 await self.make_durable(replica)
@@ -162,7 +162,7 @@ class Maintenance:
         """Go on with the first search index that lacks messages."""
         for replica in self._engine.replicas.values():
             if replica.store.is_index_due and replica.is_healthy and not replica.room.is_full:
-                async with replica.storing:
+                async with replica.flusher.lock:
                     if replica.failure is None:
                         await self._worker.run(partial(replica.store.fill_index, INDEXED_BYTES))
                 self._is_idle = False
@@ -181,15 +181,15 @@ class Maintenance:
         self._has_changes = self._has_uploads = False
         for replica in self._engine.replicas.values():
             applied += replica.applied_index
-            stored += replica.stored_index
-            durable += replica.durable_index
+            stored += replica.flusher.stored_index
+            durable += replica.flusher.durable_index
             if replica.failure is not None or replica.group.poisoned:
                 continue  # It is no longer stored.
             last += replica.group.last_index
             self._has_uploads |= bool(replica.machine.uploads)
             self._has_changes |= (
-                replica.stored_index < replica.applied_index
-                or replica.durable_index < replica.members_index
+                replica.flusher.stored_index < replica.applied_index
+                or replica.flusher.durable_index < replica.flusher.members_index
             )
         return applied, stored, durable, last
 
@@ -199,11 +199,13 @@ class Maintenance:
         waiting = [
             one
             for one in replicas
-            if one.failure is None and one.has_changes and not one.storing.locked()
+            if one.failure is None and one.flusher.has_changes and not one.flusher.lock.locked()
         ]
         sizes = [one.machine.changes.pending_bytes for one in waiting]
         self.dirty_bytes = sum(sizes)
-        since = [now if one.dirty_since is None else one.dirty_since for one in waiting]
+        since = [
+            now if one.flusher.dirty_since is None else one.flusher.dirty_since for one in waiting
+        ]
         due = self._flush_schedule.due(list(zip(since, sizes, strict=True)), now)
         due += [
             position
@@ -220,20 +222,20 @@ class Maintenance:
         for position in due:
             replica = waiting[position]
             # Checked again, because other tasks have run in between.
-            if replica.failure is None and not replica.storing.locked():
+            if replica.failure is None and not replica.flusher.lock.locked():
                 self.dirty_bytes -= sizes[position]
                 await self.flush(replica)
                 self._watch_log()
 
     async def flush(self, replica: Replica) -> None:
         """Write a replica's changes to its database, unless it has stopped."""
-        async with replica.storing:
-            await replica.prepare_flush(self._watch_log)  # Writes go on between the slices.
+        async with replica.flusher.lock:
+            await replica.flusher.prepare(self._watch_log)  # Writes go on between the slices.
             changes = replica.machine.changes
             is_long = changes.pending_bytes > LONG_FLUSH_BYTES or bool(changes.purged)
-            if replica.failure is None and replica.has_changes:
+            if replica.failure is None and replica.flusher.has_changes:
                 self.flushes += 1
-                replica.flush()
+                replica.flusher.flush()
         # A flush blocks the event loop, so let requests run before the next one. A request takes
         # several turns, so after a long flush they get some time.
         await asyncio.sleep(PAUSE_S if is_long else 0)
@@ -270,9 +272,11 @@ class Maintenance:
             is_long = size > limits.shard_log_bytes_max and would_shrink(
                 replica, kept_max, replica.applied_index
             )
-            has_new_members = replica.durable_index < replica.members_index
+            has_new_members = replica.flusher.durable_index < replica.flusher.members_index
             if is_long or total > limits.node_log_bytes_max or has_new_members:
-                if has_new_members or not would_shrink(replica, kept_max, replica.durable_index):
+                if has_new_members or not would_shrink(
+                    replica, kept_max, replica.flusher.durable_index
+                ):
                     await self.checkpoint(replica)
                 else:
                     self._truncate(replica, keeps_for_others=True)
@@ -301,19 +305,19 @@ class Maintenance:
 
     async def make_durable(self, replica: Replica) -> bool:
         """Checkpoint a replica's database. Returns whether that was complete."""
-        async with replica.storing:
+        async with replica.flusher.lock:
             if replica.failure is not None:
                 return False
-            stored = (replica.stored_index, replica.stored_term)
+            stored = (replica.flusher.stored_index, replica.flusher.stored_term)
             is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))
         self.checkpoints += 1
         if is_done:
-            replica.note_durable(*stored)
+            replica.flusher.note_durable(*stored)
         return bool(is_done)
 
     def _truncate(self, replica: Replica, keeps_for_others: bool) -> None:
         with suppress(Unavailable), replica.guarding():
-            index, term = replica.durable_index, replica.durable_term
+            index, term = replica.flusher.durable_index, replica.flusher.durable_term
             total = sum(one.log_bytes for one in self._engine.replicas.values())
             if (
                 keeps_for_others

@@ -127,7 +127,7 @@ class Vacuum:
             return
         if replica.failure is None:
             self._is_complete &= await self._checkpoint(replica)
-        async with replica.storing:
+        async with replica.flusher.lock:
             if replica.failure is None:
                 job = partial(replica.store.vacuum, self._step_bytes())
                 self._is_complete &= await self._worker.run(job)
