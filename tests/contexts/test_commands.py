@@ -89,8 +89,8 @@ GOLDEN: list[tuple[Command, str]] = [
         SwitchBranch(
             "c", 1, RULES, NewHead(2, [], (StoredMessage(1, b"a", b"b"),), 5, 6), 7, 8, KEY
         ),
-        "9aa86272616e63682f31a1630194010203049b0290919501c40161c4016290c0050690c0c0909090070892a16b"
-        "c4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
+        "9aa86272616e63682f31a1630194010203049c0290919501c40161c4016290c0050690c0c09090909007"
+        "0892a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6bc0c0",
     ),
     (
         AppendMessages(

@@ -139,6 +139,31 @@ def test_messages_without_room_are_evicted_when_their_summary_is_lost() -> None:
     assert states(shard) == ["evicted"] * 4 + ["hidden", "evicted", "here", "here"]
 
 
+def test_a_result_that_leaves_with_its_hidden_call_is_not_called_blank() -> None:
+    shard = StoredShard()
+    shard.put()
+    shard.append(user(10), call("a"), result("a"), user(10))
+
+    hide(shard, Hiding().with_hidden([(2, 2)], version=2))
+
+    assert states(shard) == ["here", "hidden", "replaced", "here"]
+
+
+def test_a_past_window_explains_the_messages_that_were_hidden_only_then() -> None:
+    shard = StoredShard()
+    shard.put(token_budget=100)
+    for _ in range(3):
+        shard.append(user(20), assistant(20))
+    shard.put(token_budget=1_000)  # So the next window is made from all messages.
+    version = shard.window()["version"] + 1
+    hide(shard, hiding := Hiding().with_hidden([(1, 1)], version))
+
+    hide(shard, hiding.with_shown([(1, 1)], version + 1))
+
+    explanation = shard.past_window(version)["explanation"]
+    assert explanation[0] == (1, 1, Cause("replaced", version, "hide"))
+
+
 def test_an_explanation_does_not_depend_on_the_length_of_a_history() -> None:
     """A rewrite may put many messages in place of a range, and each of them covers all of it."""
     length = 10**12

@@ -219,6 +219,7 @@ class WindowLoader:
             tuple(evicted),
             tuple(skipped),
             window.too_old,
+            window.hidden,
         )
 
     async def counted_extents(

@@ -86,7 +86,8 @@ class WindowAtMessage(NamedTuple):
     is_refill: bool = False
     """Whether its messages must still be compacted as they came, for the wanted settings."""
     too_old: tuple[Range, ...] = ()
-    """As in `NewHead`."""
+    hidden: tuple[Range, ...] = ()
+    """Both as in `NewHead`."""
 
 
 class _Changes(NamedTuple):
@@ -272,6 +273,7 @@ class PastWindows:
             trimmed_for,
             is_refill,
             tuple(left_out),
+            tuple(gone),
         )
 
     async def version_at_message(self, seq: int) -> int:

@@ -127,7 +127,10 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
         meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version)
     pins, visible = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.visible()
     meta.tree = replace(meta.tree, pins=tuple(sorted(seq for seq in pins if seq not in visible)))
-    hidden = without(held_ranges(context.window_extents()), visible.ranges) if switch.hiding else ()
+    hidden = head.hidden
+    if switch.hiding:  # A message also leaves with a hidden one that it depends on.
+        held, told_now = held_ranges(context.window_extents()), told_ranges(switch.window.items)
+        hidden = (*hidden, *without(held, told_now))
     context.window = switch.window
     plan = state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
     if stays and plan.strategy.compactor:

@@ -159,6 +159,9 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     too_old: tuple[Range, ...] = ()
     """Messages that were not even read, because newer ones fill the window, and that the records up
     to `base_version` do not explain. They count as evicted, but only for explanations."""
+    hidden: tuple[Range, ...] = ()
+    """Messages that it would have if they were not hidden. The record names them, because its
+    explanation must still hold when they are shown again."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
