@@ -1,8 +1,9 @@
 """`make bench NAME=library`: the CPU time of `fit`, and of LangChain's `trim_messages`.
 
 The history is made of real conversations, one after the other, and grows by one step before each
-call. Both get the messages in the form that they read fastest, and both vocabularies are loaded
-before the first call. Exits with 1 if a goal is missed.
+call. The trimmer gets the same dictionaries as `fit`, and counts with `ChatOpenAI`, as LangChain's
+manual has it. The tuned one gets LangChain's own objects, and a counter that does nothing but call
+tiktoken. The vocabulary is loaded before the first call. Exits with 1 if a goal is missed.
 """
 
 import argparse
@@ -17,6 +18,8 @@ from importlib.metadata import version
 from itertools import count as numbers
 from pathlib import Path
 from typing import Any
+
+from tiktoken import registry
 
 from context_windows import Cache, count, fit
 from context_windows.tokens.tokenizers import encoding
@@ -83,19 +86,21 @@ def all_ways(messages: list[Json], budget: int) -> dict[str, Callable[[int], obj
     """By name, functions that make the window of the first messages."""
     sys.path.append(str(install("windows")))
     from langchain_core.messages import convert_to_messages, trim_messages  # type: ignore[import-not-found]
+    from langchain_openai import ChatOpenAI  # type: ignore[import-not-found]
 
-    objects = convert_to_messages([{"content": "", **each} for each in messages])  # It needs one.
+    registry.ENCODINGS["o200k_base"] = encoding("o200k_base")  # tiktoken would download it.
+    rows = [{"content": "", **each} for each in messages]  # LangChain needs the member.
+    objects = convert_to_messages(rows)
     encode = encoding("o200k_base").encode_ordinary
 
     def exact(some: list[Any]) -> int:
-        """As `ChatOpenAI.get_num_tokens_from_messages` counts, without its conversions."""
         calls = [call for each in some for call in getattr(each, "tool_calls", ())]
         texts = [*(each.content for each in some), *(json.dumps(call["args"]) for call in calls)]
         return 4 * len(some) + sum(len(encode(text)) for text in texts)
 
-    def trim(counter: Any, end: int) -> object:
+    def trim(given: list[Any], counter: Any, end: int) -> object:
         options = {"strategy": "last", "start_on": "human", "include_system": True}
-        return trim_messages(objects[:end], max_tokens=budget, token_counter=counter, **options)
+        return trim_messages(given[:end], max_tokens=budget, token_counter=counter, **options)
 
     def fitted(given: list[Any], cache: Cache | None, end: int, **settings: Any) -> object:
         return fit(given[:end], model=MODEL, budget=budget, cache=cache or Cache(), **settings)
@@ -104,8 +109,9 @@ def all_ways(messages: list[Json], budget: int) -> dict[str, Callable[[int], obj
         return fitted(messages, cache, end, instructions="Remember this. " * (end % 50))
 
     return {
-        TRIMMER: partial(trim, exact),
-        "trim_messages with its rough count": partial(trim, "approximate"),
+        TRIMMER: partial(trim, rows, ChatOpenAI(model=MODEL, api_key="none")),
+        "trim_messages with tiktoken, tuned": partial(trim, objects, exact),
+        "trim_messages with its rough count": partial(trim, rows, "approximate"),
         "fit, first call": partial(fitted, messages, None),
         "fit, next call": partial(fitted, messages, Cache()),
         "fit with agent, first call": partial(fitted, messages, None, policy="agent"),
