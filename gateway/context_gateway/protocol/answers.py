@@ -1,0 +1,212 @@
+"""Joins the chunks of a Chat Completions stream into the model's whole message.
+
+    answer = Answer()
+    for chunk in chunks:
+        answer.feed(chunk)
+    answer.message()
+
+Servers put signatures into members of their own, and want them back. So unknown members are kept.
+Sources: OpenRouter's `reasoning_details`, LiteLLM's `thinking_blocks`, Gemini's `extra_content`,
+and the lists of content of Mistral's reasoning models.
+"""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from context_gateway.protocol.errors import Json
+
+_TEXTS = frozenset(
+    {"content", "refusal", "reasoning_content", "reasoning", "reasoning_text", "transcript"}
+    | {"text", "thinking", "summary", "arguments", "input"}
+)
+"""Strings that come in pieces. Of any other, the last one counts."""
+_BLOCK_TEXTS = ("text", "thinking", "summary")
+_DEPTH_MAX = 6
+"""Deeper values are not joined, so that no chunk can exhaust the stack."""
+
+
+@dataclass(slots=True)
+class Call:
+    """A call of a tool, as far as it has come."""
+
+    id: str = ""
+    name: str = ""
+    arguments: list[str] = field(default_factory=list)
+    """The pieces of their text."""
+    members: Json = field(default_factory=dict)
+    """All others."""
+
+    def has_whole_arguments(self) -> bool:
+        try:
+            msgspec.json.decode("".join(self.arguments), type=msgspec.Raw)
+        except (ValueError, RecursionError):
+            return False
+        return True
+
+
+class Answer:
+    """The first choice of one stream."""
+
+    def __init__(self) -> None:
+        self.finish_reason: str | None = None
+        self.usage: Json | None = None
+        self.calls: list[Call] = []
+        self._members: Json = {}
+        self._call_at: dict[int | None, Call] = {}
+
+    def feed(self, chunk: Json) -> None:
+        """Never raises: a member of the wrong type counts as missing."""
+        choice = first_choice(chunk)
+        self.usage = _object(_object(chunk).get("usage")) or self.usage
+        self.finish_reason = _string(choice.get("finish_reason")) or self.finish_reason
+        delta = plain_delta(choice)
+        for call in _objects(delta.pop("tool_calls", None)):
+            self._add_to_call(call)
+        _join(self._members, delta)
+
+    def message(self) -> Json:
+        """The assistant's message so far. A call's `id` and name are empty if none has come."""
+        message: Json = {"content": None, **_joined(self._members), "role": "assistant"}
+        calls = [_call_message(call) for call in self.calls]
+        return {**message, "tool_calls": calls} if calls else message
+
+    def _add_to_call(self, delta: Json) -> None:
+        function, index = _object(delta.get("function")), delta.get("index")
+        index = index if isinstance(index, int) else None
+        call_id, name = _string(delta.get("id")), _string(function.get("name"))
+        text = _arguments_text(function.get("arguments"))
+        call = self._call_at.get(index)
+        if call is None or _is_next(call, call_id, name, text):
+            call = self._call_at[index] = Call()
+            self.calls.append(call)
+        call.id = call.id or call_id
+        if name != call.name:  # Some servers repeat it, and some send it in pieces.
+            call.name = name if name.startswith(call.name) else call.name + name
+        call.arguments += [text] if text else []
+        others = {**delta, "function": _without(function, "name", "arguments")}
+        _join(call.members, _without(others, "id", "index"))
+
+
+def first_choice(chunk: Json) -> Json:
+    """Empty if the chunk has none."""
+    choices = _objects(_object(chunk).get("choices"))
+    return next((choice for choice in choices if not choice.get("index")), {})
+
+
+def plain_delta(choice: Json) -> Json:
+    """A copy of the delta whose `content` is a text. Thoughts in a list of content become
+    `reasoning_content`."""
+    delta = _object(choice.get("delta"))
+    content = delta.get("content")
+    plain = {**delta, "content": _text(content)}
+    if thought := "".join([_text(part.get("thinking")) for part in _objects(content)]):
+        plain["reasoning_content"] = _string(delta.get("reasoning_content")) or thought
+    return plain
+
+
+def _is_next(call: Call, call_id: str, name: str, arguments: str) -> bool:
+    """Whether a delta with the index of `call` begins another call. Some servers give all calls the
+    index 0, with or without ids. Others repeat the name, or make a new id, in each chunk."""
+    has_new_id = bool(call_id and call.id and call_id != call.id)
+    if has_new_id and name and call.name:
+        return True
+    if arguments:
+        may_begin = bool(has_new_id or name) and arguments.startswith("{")
+    else:
+        may_begin = name not in ("", call.name)
+    return may_begin and bool(call.name) and call.has_whole_arguments()
+
+
+def _call_message(call: Call) -> Json:
+    members = _joined(call.members)
+    function = {**members.get("function", {}), "name": call.name}
+    function["arguments"] = "".join(call.arguments)
+    return {"id": call.id, "type": "function", **members, "function": function}
+
+
+class _Pieces(list[str]):
+    """A text that still grows."""
+
+
+def _join(whole: Json, delta: Json, depth: int = 0) -> None:
+    for name, value in delta.items():
+        if value in (None, "", [], {}):
+            if depth and name in _BLOCK_TEXTS and value == "":  # Claude may sign an empty thought.
+                whole.setdefault(name, _Pieces())
+        elif depth == _DEPTH_MAX:
+            whole[name] = value
+        elif isinstance(value, dict):
+            _join(_member(whole, name, dict), value, depth + 1)
+        elif isinstance(value, list):
+            for block in value:
+                _add_block(_member(whole, name, list), block, depth + 1)
+        elif isinstance(value, str) and name in _TEXTS:
+            _member(whole, name, _Pieces).append(value)
+        else:
+            whole[name] = value
+
+
+def _member(whole: Json, name: str, kind: type) -> Any:
+    if type(whole.get(name)) is not kind:
+        whole[name] = kind()
+    return whole[name]
+
+
+def _add_block(blocks: list[Any], block: Any, depth: int) -> None:
+    """A block of reasoning comes as many entries of a list, and its signature ends it."""
+    if not isinstance(block, dict):
+        blocks.append(block)
+        return
+    last = _object(blocks[-1]) if blocks else {}
+    goes_on = (
+        any(name in last for name in _BLOCK_TEXTS)
+        and not last.get("signature")
+        and all(last.get(name) == block.get(name) for name in ("type", "index"))
+    )
+    if not goes_on:
+        blocks.append(last := {})
+    elif block.get("signature") and block.get("thinking") == _joined(last.get("thinking")):
+        block = _without(block, "thinking")  # The signature comes with the whole text again.
+    _join(last, block, depth)
+
+
+def _joined(value: Any, depth: int = 0) -> Any:
+    if isinstance(value, _Pieces):
+        return "".join(value)
+    if isinstance(value, list) and depth <= _DEPTH_MAX:
+        return [_joined(each, depth) if isinstance(each, dict) else each for each in value]
+    if isinstance(value, dict) and depth <= _DEPTH_MAX:
+        return {name: _joined(each, depth + 1) for name, each in value.items()}
+    return value
+
+
+def _arguments_text(given: Any) -> str:
+    """Some servers send an object."""
+    if given is None or isinstance(given, str):
+        return given or ""
+    try:
+        return msgspec.json.encode(given).decode()
+    except (ValueError, RecursionError):
+        return ""
+
+
+def _text(content: Any) -> str:
+    return _string(content) or "".join([_string(part.get("text")) for part in _objects(content)])
+
+
+def _without(members: Json, *names: str) -> Json:
+    return {name: value for name, value in members.items() if name not in names}
+
+
+def _string(value: Any) -> str:
+    return value if isinstance(value, str) else ""
+
+
+def _object(value: Any) -> Json:
+    return value if isinstance(value, dict) else {}
+
+
+def _objects(value: Any) -> list[Json]:
+    return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
