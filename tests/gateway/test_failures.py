@@ -12,7 +12,7 @@ import pytest
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.places import Place
-from context_gateway.chains.tenants import Tenant
+from context_gateway.chains.tenants import Key, Tenant
 from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store, Window
 from support.gateway.gateways import (
@@ -28,6 +28,7 @@ from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import COMMAND, RunningNode, running_node, running_process
 
+ACME = Key("acme", "acme:", frozenset())
 BROKEN: dict[str, list[Step]] = {
     "ends early": [],
     "reports an error": [{"error": {"message": f"out of memory with {KEY}"}}],
@@ -177,7 +178,7 @@ def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
 
     async def check() -> None:
         async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
-            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            chain = Chain(Tenant(client, ACME), name)
             before = await chain.get()
             await chain.context.delete(purge=True)
             with pytest.raises(NotFound) as gone:
@@ -204,7 +205,7 @@ def test_a_window_has_its_own_instructions_if_another_gateway_writes_after_its_s
     async def read() -> Window:
         http = httpx.AsyncClient(transport=Overtaken())
         async with AsyncStore(node.url, keys["acme"], prefix="acme:", http=http) as client:
-            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            chain = Chain(Tenant(client, ACME), name)
             opened = writes.Opened(0, 1, Window({}), [])
             return (
                 await writes.reopen_window(chain, opened, {"instructions": "Mine"}, None)
@@ -230,7 +231,7 @@ def test_a_window_has_its_own_settings_also_where_others_leave_the_version_as_it
 
     async def read() -> Window:
         async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
-            chain = Chain(Tenant(client, "acme:", has_key=True), name)
+            chain = Chain(Tenant(client, ACME), name)
             await client.context(name, **settings).window("openai")
             await client.request("PUT", chain.path, theirs)
             place = Place(chain, len(said), [{"type": "message", **user("Two")}], "")

@@ -39,6 +39,7 @@ from contextstore.core.responses import (
     Window,
 )
 from contextstore.core.searches import Note, SearchResult, SearchResults
+from contextstore.core.windows import WindowCache
 from contextstore.policies import Policy
 from contextstore.store import Context, Store, Turn
 
@@ -76,6 +77,7 @@ __all__ = [
     "TurnTaken",
     "Unavailable",
     "Window",
+    "WindowCache",
     "WindowNotRead",
     "history_tools",
 ]

@@ -56,7 +56,7 @@ from contextstore.core.responses import (
 from contextstore.core.searches import Note, SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import TurnCalls
-from contextstore.core.windows import CACHE_BYTES
+from contextstore.core.windows import CACHE_BYTES, WindowCache
 from contextstore.policies import Policy
 
 T = TypeVar("T")
@@ -87,7 +87,7 @@ class AsyncStore:
         prefix: str | None = None,
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
-        window_cache_bytes: int = CACHE_BYTES,
+        window_cache_bytes: int | WindowCache = CACHE_BYTES,
         discover: bool = True,
         http: AsyncHttpClient | None = None,
     ) -> None:
@@ -102,7 +102,7 @@ class AsyncStore:
             timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
             window_cache_bytes: Memory for the windows that were read, of which nodes then send only
-                what is new. 0 turns the cache off.
+                what is new. 0 turns the cache off. Clients with the same `WindowCache` share it.
             discover: Whether to find the nodes of a cluster, and send requests straight to the
                 leaders that can be reached. With False, all requests go to `url`.
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`

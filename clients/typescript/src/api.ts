@@ -654,8 +654,19 @@ export interface components {
             prefix: string;
             requests_per_second: number | null;
             storage_bytes: number | null;
-            usage: components["schemas"]["KeyUsage"];
+            /** @description Open streams on each node, and running answers in each gateway. */
+            streams_max: number | null;
             refused: components["schemas"]["KeyErrors"];
+            usage?: components["schemas"]["KeyUsage"];
+        };
+        /**
+         * KeyErrors
+         * @description The key's responses with status 429 on all nodes, since the start of the node that
+         *         responds.
+         */
+        KeyErrors: {
+            rate_limited: number;
+            storage_limit_exceeded: number;
         };
         /**
          * KeyUsage
@@ -666,15 +677,6 @@ export interface components {
             contexts: number;
             messages: number;
             storage_bytes: number;
-        };
-        /**
-         * KeyErrors
-         * @description The key's responses with status 429 on all nodes, since the start of the node that
-         *         responds.
-         */
-        KeyErrors: {
-            rate_limited: number;
-            storage_limit_exceeded: number;
         };
         /**
          * SearchResponse
@@ -790,8 +792,8 @@ export type Note = components['schemas']['Note'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];
-export type KeyUsage = components['schemas']['KeyUsage'];
 export type KeyErrors = components['schemas']['KeyErrors'];
+export type KeyUsage = components['schemas']['KeyUsage'];
 export type SearchResponse = components['schemas']['SearchResponse'];
 export type SearchResult = components['schemas']['SearchResult'];
 export type ShardMap = components['schemas']['ShardMap'];

@@ -59,12 +59,16 @@ class Chain:
         self.tenant = tenant
         self.context = tenant.store.context(chain_id)
         self.path = f"/v1/contexts/{quote(tenant.prefix + chain_id, safe='')}"
-        self.turn = tenant.turns.setdefault(chain_id, asyncio.Lock())
+        self.turn = tenant.shared.turns.setdefault(self.path, asyncio.Lock())
+
+    @property
+    def known(self) -> Known | None:
+        return self.tenant.shared.known.get(self.path)
 
     def remember(self, known: Known) -> None:
-        chains = self.tenant.known
-        chains.pop(self.id, None)
-        chains[self.id] = known
+        chains = self.tenant.shared.known
+        chains.pop(self.path, None)
+        chains[self.path] = known
         if len(chains) > CHAINS_MAX:
             del chains[next(iter(chains))]
 

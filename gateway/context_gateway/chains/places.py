@@ -49,9 +49,9 @@ async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = Fal
     digests = prefix_digests(request.conversation or previous or "", items)
     chain, stored, parent_seq = None, None, 0
     if may_assume and (group := group_of(previous)):
-        known = tenant.known.get(group.chain)
-        if known is not None and known.response_id == previous:
-            chain, items = Chain(tenant, group.chain), await resolved(tenant, items)
+        chain = Chain(tenant, group.chain)
+        if (known := chain.known) is not None and known.response_id == previous:
+            items = await resolved(tenant, items)
             return Place(chain, known.seq, items, digest_text(digests[-1]), assumed=known)
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")

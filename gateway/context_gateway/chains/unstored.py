@@ -53,8 +53,7 @@ def _fit(items: list[Json], settings: Json) -> FittedWindow:
 
 
 async def _policy_settings(tenant: Tenant, name: str | None) -> Json:
-    """The named policy, or else the store's default one, as arguments of `fit`. The request also
-    shows that the caller's key is still valid."""
+    """The named policy, or else the store's default one, as arguments of `fit`."""
     if name:
         policy = await tenant.store.request("GET", f"/v1/policies/{quote(name, safe='')}")
     else:

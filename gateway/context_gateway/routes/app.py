@@ -68,12 +68,16 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
     scheme, _, key = request.headers.get("Authorization", "").partition(" ")
     if "Origin" in request.headers:
         raise ApiError(403, "browser_refused", "Call the gateway from your server, not a browser.")
-    async with services.tenants.using(key if scheme.lower() == "bearer" else "") as tenant:
-        if not tenant.has_key and not services.settings.allow_open and not _is_local(request):
-            text = "The store needs no API key, so the gateway serves only this machine. Give the"
-            raise ApiError(403, "open_store", f"{text} store keys, or use --allow-open.")
-        request[TENANT] = tenant
-        return await handler(request)
+    # Before the body is read: parsing a large one would stall all other callers.
+    tenant = await services.tenants.check(
+        key if scheme.lower() == "bearer" else "",
+        needs_store=request.path.startswith(("/v1/responses", "/v1/conversations")),
+    )
+    if not tenant.has_key and not services.settings.allow_open and not _is_local(request):
+        text = "The store needs no API key, so the gateway serves only this machine. Give the"
+        raise ApiError(403, "open_store", f"{text} store keys, or use --allow-open.")
+    request[TENANT] = tenant
+    return await handler(request)
 
 
 def _is_local(request: web.Request) -> bool:
@@ -90,7 +94,6 @@ def _is_loopback(host: str) -> bool:
 @routes.get("/v1/models")
 @routes.get("/v1/models/{name:.+}")
 async def models(request: web.Request) -> web.Response:
-    await request[TENANT].store.key()  # It may have been revoked.
     defaults = {"object": "model", "created": 0, "owned_by": "upstream"}
     found = [defaults | model for model in await request.app[SERVICES].upstream.models()]
     if (name := request.match_info.get("name")) is None:

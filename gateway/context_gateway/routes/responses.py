@@ -31,13 +31,14 @@ STREAM_HEADERS = {
 
 @routes.post("/v1/responses")
 async def create(request: web.Request) -> web.StreamResponse:
-    asked = await _parse(request)
-    turn = _turn(request, asked)
-    async with aclosing(turn.events()) as batches:
-        if asked.body.stream:
-            return await _stream(request, turn, batches)
-        async for _ in batches:
-            pass
+    async with request[TENANT].answering():
+        asked = await _parse(request)
+        turn = _turn(request, asked)
+        async with aclosing(turn.events()) as batches:
+            if asked.body.stream:
+                return await _stream(request, turn, batches)
+            async for _ in batches:
+                pass
     return respond(turn.response)
 
 

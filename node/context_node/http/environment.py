@@ -85,6 +85,10 @@ class OpenStreams:
     def __iter__(self) -> Iterator[Slot]:
         return iter(tuple(self._slots))
 
+    def limit_of(self, identity: Identity) -> int | None:
+        """The limit of a key; None if only that of the node applies."""
+        return self._key_streams_max if identity is not ANYONE and self._streams_max else None
+
     @contextmanager
     def slot(self, identity: Identity, ticket: Ticket | None) -> Iterator[Slot]:
         """Reserve a slot for one stream while the context manager is open. Raises `RateLimited` if
@@ -99,8 +103,8 @@ class OpenStreams:
         if ticket is not None:
             self._check(ticket.origin, "ticket", "ticket_streams_max", self._ticket_streams_max)
             owners.append(ticket.origin)
-        if identity is not ANYONE and self._streams_max:
-            self._check(identity.key_id, "API key", "key_streams_max", self._key_streams_max)
+        if key_streams_max := self.limit_of(identity):
+            self._check(identity.key_id, "API key", "key_streams_max", key_streams_max)
             owners.append(identity.key_id)
         if len(self._slots) >= self._streams_max:
             self._metrics.refused_streams += 1

@@ -57,14 +57,14 @@ class WindowRead(NamedTuple):
     budget_tokens: int | None
     segments: bool = True
 
-    def key(self, context_id: str) -> Key:
+    def key(self, path: str) -> Key:
         """For the cache. Windows of different budgets share one place. Raises `TypeError` if
         something else stands in the place of the format."""
         if not isinstance(self.format, str):
             raise TypeError(
                 'The first argument is the format of the window, as in step("openai", message).'
             )
-        return context_id, self.format, self.model, self.model_family, bool(self.budget_tokens)
+        return path, self.format, self.model, self.model_family, bool(self.budget_tokens)
 
 
 def new_key() -> str:
@@ -151,7 +151,7 @@ class ContextCalls:
     ) -> Steps[Window]:
         """Append messages, and get the window in the same response."""
         read = self._for_model(read)
-        held = self._windows.get(read.key(self._id))
+        held = self._windows.get(read.key(self.path))
         asked = _given({**read._asdict(), "explain": explain or None, "base": held and held.base})
         body = yield from self._append(messages, read=asked, **options)
         patch = body.pop("window", None)
@@ -260,7 +260,7 @@ class ContextCalls:
         explain: bool = False,
     ) -> Steps[Window]:
         read = self._for_model(read)
-        held = self._windows.get(read.key(self._id)) if at_version is None else None
+        held = self._windows.get(read.key(self.path)) if at_version is None else None
         query = {
             **read._asdict(),
             "segments": str(read.segments).lower(),
@@ -283,7 +283,7 @@ class ContextCalls:
         patch: JsonObject,
         appended: Appended | None = None,
     ) -> Window:
-        body = self._windows.complete(read.key(self._id), held, with_bytes(patch, read.format))
+        body = self._windows.complete(read.key(self.path), held, with_bytes(patch, read.format))
         window, self._has_read = Window(body, appended), True
         for warning in body.get("warnings", ()):
             _warn_once(warning)
@@ -439,7 +439,7 @@ class ContextCalls:
 
     def erase_message(self, message: int | str) -> Steps[Erased]:
         response = yield from self._send("DELETE", _message_path(message))
-        self._windows.forget(self._id)
+        self._windows.forget(self.path)
         self._saved.forget(self._id)
         body = response.json()
         forks = [
@@ -455,7 +455,7 @@ class ContextCalls:
         except NotFound:
             pass
         self._has_read = False
-        self._windows.forget(self._id)
+        self._windows.forget(self.path)
         self._saved.forget(self._id)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:

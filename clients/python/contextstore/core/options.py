@@ -38,7 +38,7 @@ def shared(
     prefix: str | None,
     timeout_s: float,
     retry_s: float,
-    window_cache_bytes: int,
+    cache: int | WindowCache,
     discover: bool,
 ) -> Shared:
     """Options that are None come from the environment."""
@@ -57,7 +57,7 @@ def shared(
         Exchange(nodes, headers, retry_s, discover=discover),
         (connect_s, timeout_s, timeout_s, timeout_s),
         (connect_s, STREAM_TIMEOUT_S, timeout_s, timeout_s),
-        WindowCache(window_cache_bytes),
+        cache if isinstance(cache, WindowCache) else WindowCache(cache),
         os.environ.get("CONTEXTSTORE_PREFIX", "").strip() if prefix is None else prefix,
     )
 

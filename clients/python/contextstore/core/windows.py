@@ -19,7 +19,7 @@ _CONTAINER_BYTES = 350
 """What Python needs for a dictionary or a list and its values, besides their text."""
 
 Key = tuple[Any, ...]
-"""The id of a context, and then the options of a read."""
+"""The path of a context, and then the options of a read."""
 
 
 class Held(NamedTuple):
@@ -70,10 +70,10 @@ class WindowCache:
         self._put(key, Held(base, members, text_bytes, size_bytes))
         return window
 
-    def forget(self, context_id: str) -> None:
+    def forget(self, path: str) -> None:
         """Drop the windows of a context."""
         with self._lock:
-            for key in [key for key in self._windows if key[0] == context_id]:
+            for key in [key for key in self._windows if key[0] == path]:
                 self._drop(key)
 
     def _put(self, key: Key, held: Held) -> None:

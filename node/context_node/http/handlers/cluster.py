@@ -24,6 +24,7 @@ from context_node.http.schema.bodies import (
     MembersBody,
     NodeBody,
 )
+from context_node.http.schema.queries import KeyQuery
 from context_node.http.schema.responses import (
     ClockResetResponse,
     KeyErrors,
@@ -149,8 +150,10 @@ async def reset_clock(call: Call, shard: int, body: ClockBody) -> ClockResetResp
 
 
 @key_routes.add("GET", "/v1/key", READ, HANDLER)
-async def get_key(call: Call) -> KeyResponse:
+async def get_key(call: Call, query: KeyQuery) -> KeyResponse:
     """Show the prefix, limits and usage of the key that asks."""
+    if not query.usage:
+        return _describe_key(call.environment, call.identity)
     return (await _describe_keys(call.environment, [call.identity]))[0]
 
 
@@ -164,24 +167,31 @@ async def list_keys(call: Call) -> KeysResponse:
 
 async def _describe_keys(environment: Environment, identities: list[Identity]) -> list[KeyResponse]:
     totals = await environment.service.lists.totals([identity.prefix for identity in identities])
-    rates, keys = environment.admission.rates, []
-    for identity, used in zip(identities, totals, strict=True):
-        counts = [each.get(identity.key_id, KeyCounts()) for each in (rates.counts, rates.reported)]
-        key = KeyResponse(
-            id=identity.key_id,
-            name=identity.name,
-            scopes=[scope.value for scope in Scope if scope in identity.scopes],
-            prefix=identity.prefix,
-            requests_per_second=identity.requests_per_second,
-            storage_bytes=identity.storage_bytes,
+    return [
+        msgspec.structs.replace(
+            _describe_key(environment, identity),
             usage=KeyUsage(used.contexts, used.messages, used.bytes),
-            refused=KeyErrors(
-                sum(each.rate_limited for each in counts),
-                sum(each.storage_limited for each in counts),
-            ),
         )
-        keys.append(key)
-    return keys
+        for identity, used in zip(identities, totals, strict=True)
+    ]
+
+
+def _describe_key(environment: Environment, identity: Identity) -> KeyResponse:
+    rates = environment.admission.rates
+    counts = [each.get(identity.key_id, KeyCounts()) for each in (rates.counts, rates.reported)]
+    return KeyResponse(
+        id=identity.key_id,
+        name=identity.name,
+        scopes=[scope.value for scope in Scope if scope in identity.scopes],
+        prefix=identity.prefix,
+        requests_per_second=identity.requests_per_second,
+        storage_bytes=identity.storage_bytes,
+        streams_max=environment.streams.limit_of(identity),
+        refused=KeyErrors(
+            sum(each.rate_limited for each in counts),
+            sum(each.storage_limited for each in counts),
+        ),
+    )
 
 
 def _admin(call: Call) -> ClusterAdmin:

@@ -90,6 +90,11 @@ class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Permanently erase the history and the window."""
 
 
+class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    usage: bool = True
+    """With false, the response lacks `usage`, and the node needs no other node and no disk."""
+
+
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     status: Literal["active", "tombstoned", "any"] = "active"

@@ -330,8 +330,10 @@ class KeyResponse(msgspec.Struct, frozen=True):
     prefix: str
     requests_per_second: float | None
     storage_bytes: Count | None
-    usage: KeyUsage
+    streams_max: Count | None
+    """Open streams on each node, and running answers in each gateway."""
     refused: KeyErrors
+    usage: KeyUsage | UnsetType = UNSET
 
 
 class KeysResponse(msgspec.Struct, frozen=True):
