@@ -248,6 +248,14 @@ def test_convert_writes_a_request_for_another_sdk() -> None:
     ] == [5]
 
 
+def test_older_images_leave_for_a_server_with_a_limit() -> None:
+    picture = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PICTURE}"}}
+    turn = [{"role": "user", "content": [picture]}, {"role": "assistant", "content": "A dot."}]
+    window = fit(turn * 2, model=MODEL, images_max=1)
+    assert [(each["index"], each["code"]) for each in window.omitted] == [(0, "media_over_limit")]
+    assert window.messages[2:] == turn
+
+
 def nested(depth: int) -> Json:
     value: Json = {}
     for _ in range(depth):

@@ -28,6 +28,7 @@ def fit(
     tokenizer: str | None = None,
     trigger_ratio: float | None = None,
     target_ratio: float | None = None,
+    images_max: int | None = None,
     cache: Cache = CACHE,
 ) -> FittedWindow:
     """Choose what a model gets of a conversation, and write it as a request that the model accepts.
@@ -55,6 +56,8 @@ def fit(
         trigger_ratio: The share of the budget above which the window is compacted; by default 1.
         target_ratio: The share that a compaction leaves; by default 0.5. A higher one keeps more,
             but breaks the prompt cache more often.
+        images_max: The number of images that your server takes in a request, if it has a limit.
+            Older ones are replaced by a note. The limits of hosted models are known.
         cache: Where the work of earlier calls is remembered.
 
     Raises:
@@ -78,6 +81,7 @@ def fit(
         tokenizer=tokenizer,
         trigger_ratio=trigger_ratio,
         target_ratio=target_ratio,
+        images_max=images_max,
     )
     window = fitted_window(messages, settings, cache)
     for text in window.warnings:

@@ -68,6 +68,7 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
         rewrites,
         measure=measure,
         alias=settings.alias or None,
+        images_max=settings.images_max,
         **preamble_members(settings),
     )
 

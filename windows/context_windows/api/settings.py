@@ -54,6 +54,7 @@ class Arguments(msgspec.Struct, frozen=True):
     tokenizer: str | None = None
     trigger_ratio: _Ratio | None = None
     target_ratio: _Ratio | None = None
+    images_max: Annotated[int, msgspec.Meta(ge=0)] | None = None
 
 
 class Settings(NamedTuple):
@@ -72,6 +73,7 @@ class Settings(NamedTuple):
     preamble: Preamble
     deferred: Mapping[str, int]
     """See `deferred_costs`."""
+    images_max: int | None
     warnings: tuple[str, ...]
 
     def counting_key(self) -> bytes:
@@ -88,7 +90,7 @@ class Settings(NamedTuple):
 
     def request_key(self) -> bytes:
         """A hash of what decides how a window is written."""
-        return key_of(self.format, self.model, self.alias, self.preamble.digest())
+        return key_of(self.format, self.model, self.alias, self.images_max, self.preamble.digest())
 
 
 def key_of(*values: object) -> bytes:
@@ -133,6 +135,7 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         plan,
         preamble,
         deferred,
+        arguments.images_max,
         warnings,
     )
 

@@ -65,6 +65,8 @@ class ModelRules(msgspec.Struct, frozen=True):
     """A document can lie at a URL."""
     media: frozenset[str] | None = None
     """The kinds of `Media` that the model reads. None if that is unknown."""
+    images_max: int | None = None
+    """The number of images that the model's server takes, if the caller knows it."""
     free_tool_names: bool = False
     """The AI SDK may send a tool's name as it is. Gemini takes more characters than others."""
     bound_thinking: bool = False

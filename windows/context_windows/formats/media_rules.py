@@ -154,6 +154,8 @@ class MediaRules:
         self._limits = limits = self._limits_of_model()
         if target.format == "bedrock":
             self._limits = Limits(*map(min, limits, BEDROCK))
+        if (most := target.rules.images_max) is not None:
+            self._limits = self._limits._replace(images=min(self._limits.images, most))
         self._amounts = self._limited_amounts()
 
     def _limits_of_model(self) -> Limits:

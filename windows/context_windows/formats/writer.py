@@ -280,6 +280,7 @@ def begin(
     tools: Any = None,
     measure: Measure = lambda _: 0,
     alias: str | None = None,
+    images_max: int | None = None,
 ) -> Writer:
     """A writer at the beginning of a window with these `rewrites`, for the provider of `model`.
     `instructions` and `tools` are the settings as they were given. Without `measure`, no file has
@@ -289,6 +290,8 @@ def begin(
         return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
     find_dialect(format)
     rules = find_rules(format, model or "")
+    if images_max is not None:
+        rules = replace(rules, images_max=images_max)
     renamed = app_names(tools or [], format)
     target = Target(rules, rules.model, rewrites, format, alias=alias, app_names=renamed)
     omitted = Omissions()
