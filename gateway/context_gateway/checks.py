@@ -37,12 +37,16 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
         raise Overflow("Shorten the instructions, the tools or the last message.", limit)
     if last.get("role") != "user":
         return
-    last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
-    for each in window.omitted:
-        is_own = each["seq"] == last_seq and each["part"] is not None
-        if is_own and each["code"] in _LOST_FILE:
-            raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")
+    check_files(window)
     given, sent = (content_text(each["content"] or "") for each in (last, window.messages[-1]))
     if len(sent) < KEPT_SHARE_MIN * len("".join(given.split())):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)
+
+
+def check_files(window: AnyWindow) -> None:
+    """Raises `ApiError` if the model does not get a file of the last message."""
+    last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
+    for each in window.omitted:
+        if each["seq"] == last_seq and each["part"] is not None and each["code"] in _LOST_FILE:
+            raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")

@@ -2,6 +2,8 @@
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 
+from context_windows.formats.usage import Counts
+
 PREFIX = "contextstore_gateway"
 
 
@@ -12,6 +14,9 @@ class Metrics:
         self.requests = self._counter("requests", "Requests, by their result.", "route", "status")
         self.calls = self._counter("upstream_calls", "Calls of the model, by result.", "outcome")
         self.tokens = self._counter("tokens", "Tokens that the model's server counted.", "kind")
+        self.recordings = self._counter("recordings", "Answers to record, by result.", "outcome")
+        for outcome in ("ok", "skipped", "failed"):
+            self.recordings.labels(outcome)
         for outcome in ("ok", "overflow", "refused", "failed", "cancelled"):
             self.calls.labels(outcome)
         self.upstream_up = Gauge(
@@ -25,6 +30,12 @@ class Metrics:
             buckets=(0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5),
             registry=self.registry,
         )
+
+    def count_tokens(self, counts: Counts) -> None:
+        """Add the usage of an answer."""
+        self.tokens.labels("input").inc(counts.input)
+        self.tokens.labels("cached").inc(counts.cache_read)
+        self.tokens.labels("output").inc(counts.output)
 
     def _counter(self, name: str, text: str, *labels: str) -> Counter:
         return Counter(f"{PREFIX}_{name}", text, labels, registry=self.registry)

@@ -17,6 +17,8 @@ from context_gateway.settings import Settings
 
 DRAIN_S = 120.0
 """How long running responses may go on after SIGTERM."""
+STRATEGIES = ("last_n", "agent", "semantic")
+"""Those that need neither options nor a store."""
 IDLE_S = 620.0
 """Longer than clients and load balancers keep an idle connection."""
 
@@ -51,8 +53,7 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 @click.option(
     "--url",
     envvar="CONTEXTSTORE_URL",
-    default="http://127.0.0.1:4000",
-    help="Nodes of the store, separated by commas.",
+    help="Nodes of the store, separated by commas. Without a store, nothing is recorded.",
 )
 @click.option("--host", default="127.0.0.1", help="The address to listen on; empty for all.")
 @click.option("--port", default=4080, type=click.IntRange(0, 65535), help="The port to listen on.")
@@ -63,12 +64,16 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     " server that cuts a longer input in silence, such as Ollama.",
 )
 @click.option("--model-family", help="The real name of the model, if requests use an alias.")
-@click.option("--policy", help="The named policy of new chats. The default is the store's.")
+@click.option(
+    "--policy",
+    help="A named policy of the store; without a store, a strategy. The default is agent for"
+    " requests with tools.",
+)
 @click.option(
     "--truncation",
     type=click.Choice(["auto", "disabled"]),
     default="auto",
-    help="For requests that name none: fit the input, or fail if it is too long.",
+    help="For requests that name none: fit the input, or leave that to the app.",
 )
 @click.option(
     "--upstream-timeout-s",
@@ -77,20 +82,29 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     help="How long the model's server may be silent.",
 )
 @click.option(
-    "--allow-open", is_flag=True, help="Serve other machines even if the store needs no API key."
+    "--allow-open", is_flag=True, help="Serve other machines even without a store with API keys."
+)
+@click.option("--record-all", is_flag=True, help="Also record responses with store: false.")
+@click.option(
+    "--memory-mib",
+    type=click.IntRange(min=256),
+    default=512,
+    help="The memory that the gateway may use, which limits the size and number of requests. A"
+    " container's limit takes the place of the default.",
 )
 @click.option("--exit-with-stdin", is_flag=True, hidden=True)
-def gateway(exit_with_stdin: bool, **options: Any) -> None:
-    """Serve OpenAI's Responses API in front of a model's server.
+def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
+    """Serve OpenAI's API in front of a model's server, so that chats always fit.
 
-    Conversations are stored, and the model always gets a window that fits. Callers use their key
-    of Context Store. The key for the model's server is read from UPSTREAM_API_KEY. Each option can
-    be a variable, such as CONTEXTSTORE_GATEWAY_PORT.
+    It serves Chat Completions and Responses. With --url, chats are also stored, and callers use
+    their key of Context Store. The key for the model's server is read from UPSTREAM_API_KEY. Each
+    option can be a variable, such as CONTEXTSTORE_GATEWAY_PORT.
 
     Examples:
 
     \b
         contextstore gateway --upstream http://127.0.0.1:8080
+        contextstore gateway --upstream http://127.0.0.1:8080 --url http://127.0.0.1:4000
         contextstore gateway --upstream http://127.0.0.1:11434 --context-tokens 4096
     """
     # `contextstore --help` loads this module.
@@ -100,6 +114,11 @@ def gateway(exit_with_stdin: bool, **options: Any) -> None:
     from context_gateway.routes.app import make_app
 
     upstream_api_key = os.environ.get("UPSTREAM_API_KEY", "").strip()
+    if options["policy"] and not options["url"] and options["policy"] not in STRATEGIES:
+        raise click.UsageError(f"Without --url, --policy is one of {', '.join(STRATEGIES)}.")
+    if options["record_all"] and not options["url"]:
+        raise click.UsageError("--record-all needs a store: add --url.")
+    options["memory_bytes"] = memory_mib << 20
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=_store_tls(), **options)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
     if exit_with_stdin:
@@ -108,7 +127,7 @@ def gateway(exit_with_stdin: bool, **options: Any) -> None:
 
     def announce(text: str) -> None:
         bound = re.search(r"http://\S+:\d+", text)  # With port 0, only aiohttp knows it.
-        click.echo(f"Responses API: {f'{bound[0]}/v1' if bound else address}", err=True)
+        click.echo(f"Gateway: {f'{bound[0]}/v1' if bound else address}", err=True)
 
     try:
         web.run_app(

@@ -16,7 +16,7 @@ class Settings:
     upstream_api_key: str = field(repr=False)
     upstream_key_file: Path | None
     upstream_timeout_s: float
-    url: str
+    url: str | None
     store_tls: ssl.SSLContext
     host: str
     port: int
@@ -25,6 +25,13 @@ class Settings:
     policy: str | None
     truncation: Truncation
     allow_open: bool
+    record_all: bool
+    memory_bytes: int
+
+    @property
+    def passes_keys(self) -> bool:
+        """Whether a caller's key is one of the model's server."""
+        return not (self.url or self.upstream_api_key or self.upstream_key_file)
 
     def policy_member(self) -> Json:
         """For the body that creates a context."""

@@ -1,6 +1,6 @@
 """Makes one response: gets its window, asks the model, and stores the answer.
 
-    async with aclosing(Turn(tenant, request, upstream, settings, metrics).events()) as batches:
+    async with aclosing(Turn(services, tenant, api_key, request, names).events()) as batches:
         async for events in batches:
             ...
 
@@ -12,66 +12,59 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing, suppress
+from dataclasses import replace
+from functools import partial
 
 from context_gateway.chains import writes
-from context_gateway.chains.chain import Chain, Record
+from context_gateway.chains.chain import FORMAT, Chain, Record
 from context_gateway.chains.places import Place, find_place, previous_not_found, writable_chain
+from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
-from context_gateway.chains.unstored import unstored_window
 from context_gateway.checks import AnyWindow, check_window
-from context_gateway.metrics import Metrics
+from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
+from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.chunks import Chunk
 from context_gateway.protocol.errors import Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import CALLS, output_digest, without_logprobs
 from context_gateway.protocol.outputs import INCOMPLETE, Output
 from context_gateway.protocol.requests import Request
-from context_gateway.settings import Settings
-from context_gateway.upstream import Upstream
+from context_gateway.services import Services
 from context_windows import FittedWindow
+from context_windows.api.settings import ITEMS_MAX
 from context_windows.formats.acceptance import find_rules
+from context_windows.formats.usage import read_counts
 from contextstore import ContextStoreError, Deleted, NotFound
 
-ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
-"""The room for an answer without `max_output_tokens`. With it, the room is at most half."""
-BUDGET_MAX = 10_000_000
-"""The largest that the store takes, for a window that must lose nothing."""
-RETRY_SHARE, BLIND_RETRY_SHARE = 0.95, 0.6
-"""After a refusal the window shrinks to this share of what fits; to the second share of itself if
-the server has not said what fits."""
-EXCESS_MAX, MODELS_MAX = 2.0, 100
-"""The largest of `Tenant.excesses`, and their maximum number."""
 UNANSWERED_RETENTION = "1d"
 """For a new chain until its first response, in case this gateway dies."""
 PURGE_TIMEOUT_S = 5.0
 
 
 class Turn:
-    """One request for a response. Methods raise `ApiError`, and the errors of the store."""
+    """One request for a response. `tenant` is None without a store, and `names` are those of
+    `chat_names`. Methods raise `ApiError`, and the errors of the store."""
 
     def __init__(
-        self,
-        tenant: Tenant,
-        request: Request,
-        upstream: Upstream,
-        settings: Settings,
-        metrics: Metrics,
+        self, services: Services, tenant: Tenant | None, api_key: str, request: Request, names: Json
     ) -> None:
         self.response: Json = {}
         """As the last event has it."""
-        self._tenant = tenant
-        self._request = request
-        self._upstream = upstream
-        self._settings = settings
-        self._metrics = metrics
-        self._limit: int | None = None
-        self._tools: list[Json] | None = None
+        self._services, self._settings, self._tenant = services, services.settings, tenant
+        self._request, self._names = request, names
+        self._asker = Asker(tenant.prefix if tenant else "", request.model, api_key)
+        self._room = Room()
+        self._named: Json | None = None
+        """The `named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
+        self._tools: list[Json] | None = None
+        if find_rules("openai", self._settings.model_family or request.model).tools:
+            self._tools = [tool.definition for tool in request.tools.values()] or None
 
     async def count_tokens(self) -> int:
         """The size of the window that the model would get."""
         await self._learn_model()
-        return (await self._unstored(await find_place(self._tenant, self._request))).used_tokens
+        return (await self._fitted(await find_place(self._tenant, self._request))).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """The events of the response, as many at once as there are."""
@@ -81,18 +74,20 @@ class Turn:
         try:
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
-                window = self._stored[1].window if self._stored else await self._unstored(place)
-                self._metrics.window_seconds.observe(time.monotonic() - started_s)
+                window = self._stored[1].window if self._stored else await self._fitted(place)
+                prompt = await self._prompt(window)
+                self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
                 group = Group(chain_id, place.digest, random_text())
                 output, events = Output(group, request.tools), self._begin(group)
-                async with aclosing(self._answer(place, window)) as answer:
+                async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
                         events = []
                 events += output.finish()
                 ended = self._ended(output)
                 await self._commit(output, ended, is_new=is_new)
+                self._record(output, ended)
                 on_failure.pop_all()
         except (NotFound, Deleted) as error:
             if isinstance(error, NotFound) and error.code == "policy_not_found":
@@ -104,38 +99,32 @@ class Turn:
         yield [*events, {"type": f"response.{ended['status']}", "response": self.response}]
 
     async def _learn_model(self) -> None:
-        await self._learn_limit()
-        model, tools = self._settings.model_family or self._request.model, self._request.tools
-        if tools and find_rules("openai", model).tools:  # Otherwise they need no room.
-            self._tools = [tool.definition for tool in tools.values()]
+        self._room = await self._services.limits.room(self._asker)
+        self._named = await self._services.fitter.named_policy(self._tenant)
 
-    async def _learn_limit(self) -> None:
-        named = await self._upstream.limit(self._request.model)
-        self._limit = min(filter(None, (named, self._settings.context_tokens)), default=None)
-
-    def _answer_room(self, limit: int) -> int:
-        default = min(int(limit * ANSWER_SHARE), ANSWER_TOKENS_MAX)
-        return min(max(default, self._request.body.max_output_tokens or 0), limit // 2)
+    def _budget(self, room: Room) -> int:
+        budget = budget_within(room, self._named) if self._request.truncation == "auto" else None
+        return min(budget or BUDGET_MAX, BUDGET_MAX)
 
     def _window_settings(self) -> Json:
-        """As arguments of `AsyncStore.context`. Without a limit, the context has its own budget,
-        which may be from an earlier refusal."""
+        """As arguments of `AsyncStore.context`."""
         request = self._request
         settings: Json = {
             "model": request.model,
             "instructions": request.body.instructions or None,
             "tools": self._tools,
+            "budget": self._budget(replace(self._room, excess=1)),  # The store corrects its counts.
         }
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
-        if request.truncation == "disabled":
-            settings["budget"] = BUDGET_MAX
-        elif self._limit:
-            settings["budget"] = min(self._limit - self._answer_room(self._limit), BUDGET_MAX)
+        if request.conversation and self._tools and self._named is None:
+            # A conversation was created before its tools were known.
+            settings["policy"] = chosen_policy((), None, has_tools=True)
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
         """Returns whether the chain is a new one."""
+        assert self._tenant is not None
         chain, is_new = await writable_chain(self._tenant, place)
         settings = self._window_settings()
         if is_new:
@@ -144,6 +133,8 @@ class Turn:
                 "default_metadata": self._request.chat_metadata(),
                 "retention": UNANSWERED_RETENTION,
             }
+            if self._named is None and place.chain is None:
+                first["policy"] = chosen_policy(place.items, None, has_tools=bool(self._tools))
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
             await writes.configure(chain, own | first | self._settings.policy_member())
         self._stored = (
@@ -151,83 +142,61 @@ class Turn:
             await writes.open_window(chain, place, settings),
         )
         if self._request.truncation == "disabled" and await chain.has_lost(self._stored[1].window):
-            raise Overflow('This chat has outgrown it before. Use truncation "auto".', self._limit)
+            advice = 'This chat has outgrown it before. Use truncation "auto".'
+            raise Overflow(advice, self._room.limit)
         return is_new
 
-    async def _unstored(self, place: Place, budget: int | None = None) -> FittedWindow:
-        settings, may_drop = self._window_settings(), self._request.truncation == "auto"
-        if self._limit and may_drop:
-            excess = self._tenant.excesses.get(self._request.model, 1.0)
-            settings["budget"] = int(settings["budget"] / excess)
-        settings |= {"budget": budget} if budget else {}
-        policy = self._settings.policy
-        return await unstored_window(self._tenant, place, settings, policy, may_drop=may_drop)
+    async def _fitted(self, place: Place) -> FittedWindow:
+        """The window from the library, for a request that stores nothing."""
+        request, items, head = self._request, place.items, place.parent_seq
+        if place.chain is not None:
+            earlier = await place.chain.items(
+                0, head, head, ITEMS_MAX, is_descending=True, is_visible=True
+            )
+            if earlier.has_more and request.truncation == "disabled":
+                raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
+            items = [item for _, item in reversed(earlier.items)] + items
+        own = {"instructions": request.body.instructions, "tools": self._tools}
+        given: Json = {name: value for name, value in own.items() if value}
+        given |= {"model": request.model, "budget": self._budget(self._room)}
+        return await self._services.fitter.fit(items, request.size_bytes, self._named, **given)
 
-    async def _answer(self, place: Place, window: AnyWindow) -> AsyncGenerator[list[Chunk], None]:
-        """After a refusal for its size, the window is fitted and the model is asked once more."""
-        for is_last in (self._request.truncation == "disabled", True):
-            async with aclosing(self._upstream.complete(self._model_request(window))) as answer:
-                try:
-                    first = await anext(answer, None)
-                except Overflow as overflow:
-                    if self._request.truncation == "disabled":
-                        raise
-                    if is_last:
-                        raise self._too_large() from overflow
-                    window = await self._refitted(place, window, overflow)
-                    continue
-                if first:
-                    yield first
-                async for chunks in answer:
-                    yield chunks
-                return
+    def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Chunk], None]:
+        call = partial(self._services.upstream.complete, self._asker.api_key)
+        if self._request.truncation == "disabled":
+            return call(prompt.body)
+        smaller = partial(self._smaller_prompt, place)
+        return self._services.limits.answer(self._asker, self._room, prompt, smaller, call)
 
-    def _model_request(self, window: AnyWindow) -> Json:
-        check_window(self._request, window, self._limit)
+    async def _prompt(self, window: AnyWindow) -> Prompt:
+        request, room = self._request, self._room
+        check_window(request, window, room.limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
-            raise Overflow('Send less, or use truncation "auto".', self._limit)
-        request = {**self._request.options(has_tools="tools" in window), **window}
-        if (wanted := self._request.body.max_output_tokens) is not None:
-            # vLLM refuses a request whose longest answer would not fit.
-            if self._limit:
-                left = self._limit - window.used_tokens * 5 // 4
-                wanted = min(wanted, max(self._answer_room(self._limit), left))
-            request["max_tokens"] = wanted
-        return request
+            raise Overflow('Send less, or use truncation "auto".', room.limit)
+        within = self._services.fitter.within
+        messages, images = await within(room, window.messages, request.size_bytes, request.model)
+        body = {**request.options(has_tools="tools" in window), **window, "messages": messages}
+        if (wanted := request.body.max_output_tokens) is not None:
+            body["max_tokens"] = room.ceiling(wanted, window.used_tokens)
+        return Prompt(body, window.used_tokens, images)
 
-    def _too_large(self) -> Overflow:
-        return Overflow("Shorten the instructions, the tools or the last message.", self._limit)
-
-    async def _refitted(self, place: Place, refused: AnyWindow, overflow: Overflow) -> AnyWindow:
-        was_known = self._limit is not None
-        await self._learn_limit()
-        budget = int(refused.used_tokens * BLIND_RETRY_SHARE)
-        if self._limit and overflow.prompt_tokens:
-            fitting = (self._limit - self._answer_room(self._limit)) / overflow.prompt_tokens
-            budget = int(refused.used_tokens * min(1, fitting) * RETRY_SHARE)
-        elif self._limit and refused.token_budget > self._limit:
-            budget = int((self._limit - self._answer_room(self._limit)) * RETRY_SHARE)
+    async def _smaller_prompt(self, place: Place, room: Room) -> Prompt:
+        growth, self._room = room.excess / self._room.excess, room
         if self._stored is None:
-            if overflow.prompt_tokens and len(self._tenant.excesses) < MODELS_MAX:
-                excess = overflow.prompt_tokens / max(1, refused.used_tokens)
-                self._tenant.excesses[self._request.model] = min(max(1.0, excess), EXCESS_MAX)
-            return await self._unstored(place, max(1, budget))
+            return await self._prompt(await self._fitted(place))
         (chain, opened), settings = self._stored, self._window_settings()
-        if not was_known:  # The next request may reach a gateway that has not learned it.
-            await writes.change(chain, {"token_budget": settings.get("budget", max(1, budget))})
         opened = await writes.reopen_window(chain, opened, settings, None)
-        if overflow.prompt_tokens:
-            # The store takes the median of three reports. The excess is that of the refused window.
-            window = opened.window
-            counted = overflow.prompt_tokens * window.used_tokens // max(1, refused.used_tokens)
+        if growth > 1:
+            # The store takes the median of three reports.
+            counted = {"input_tokens": int(opened.window.used_tokens * room.excess)}
             for _ in range(2):
-                await chain.context.report_usage({"input_tokens": counted}, window)
+                await chain.context.report_usage(counted, opened.window)
             opened = await writes.reopen_window(chain, opened, settings, None)
-        if opened.window.used_tokens > budget:
-            opened = await writes.reopen_window(chain, opened, settings, max(1, budget))
+        if opened.window.used_tokens > (budget := self._budget(room)):
+            opened = await writes.reopen_window(chain, opened, settings, budget)
         self._stored = chain, opened
-        return opened.window
+        return await self._prompt(opened.window)
 
     def _begin(self, group: Group) -> list[Json]:
         self.response = {
@@ -246,10 +215,7 @@ class Turn:
         """The response as its record has it."""
         usage = output.usage and output.usage.as_response()
         if usage:
-            self._metrics.tokens.labels("input").inc(max(0, usage["input_tokens"]))
-            cached = usage["input_tokens_details"]["cached_tokens"]
-            self._metrics.tokens.labels("cached").inc(max(0, cached))
-            self._metrics.tokens.labels("output").inc(max(0, usage["output_tokens"]))
+            self._services.metrics.count_tokens(read_counts(usage))
         ending: Json = {"status": "completed", "completed_at": int(time.time())}
         if reason := INCOMPLETE.get(output.finish_reason or ""):
             ending = {"status": "incomplete", "incomplete_details": {"reason": reason}}
@@ -270,6 +236,26 @@ class Turn:
             waits_for_results=any(item["type"] in CALLS for item in output.items),
         )
         await writes.commit(chain, opened, [*map(without_logprobs, output.items)], record)
+
+    def _record(self, output: Output, ended: Json) -> None:
+        """Record a history with `store: false`, if the operator wants that."""
+        request, usage = self._request, ended["usage"]
+        if (
+            self._tenant
+            and self._settings.record_all
+            and not (self._stored or request.names_stored)
+        ):
+            chat = Chat(
+                [*request.items, *map(without_logprobs, output.items)],
+                FORMAT,
+                usage and {**usage, "model": request.model},
+                self._names,
+                recorded_settings(
+                    request.model, request.items, self._room, self._named, self._tools
+                ),
+                request.size_bytes,
+            )
+            self._services.recorder.record(self._tenant, chat)
 
 
 async def _purge(chain: Chain) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any
 
@@ -11,8 +11,9 @@ import aiohttp
 import msgspec
 
 from context_gateway.metrics import Metrics
-from context_gateway.protocol.chunks import Chunk, as_overflow, error_text, listed_limit
-from context_gateway.protocol.errors import ApiError, Json, Overflow, upstream_failed
+from context_gateway.protocol.chunks import Chunk
+from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply, upstream_failed
+from context_gateway.protocol.refusals import as_overflow, error_text, listed_limit
 from context_gateway.settings import Settings
 
 logger = logging.getLogger(__name__)
@@ -21,6 +22,13 @@ CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 REFUSED_LIMIT_S, REFUSED_LIMITS_MAX = 3600.0, 1000
 """A limit from a refusal holds that long: the server may get a larger one."""
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
+
+_HOP_HEADERS = frozenset(
+    {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host"}
+    | {"content-length", "content-encoding", "accept-encoding", "date", "server"}
+    | {"authorization", "proxy-authorization", "api-key", "x-api-key", "cookie", "set-cookie"}
+)
+"""They belong to one connection (RFC 9110 §7.6.1), or are credentials, and are not passed on."""
 
 _decode_chunk = msgspec.json.Decoder(Chunk).decode
 
@@ -40,6 +48,9 @@ class Upstream:
         self._api_key = settings.upstream_api_key
         self._metrics = metrics
         self._models: list[Json] = []
+        self._passes_keys = settings.passes_keys
+        self._listed_s = -CHECK_S
+        """When the server last gave its models."""
         self._refused_limits: dict[str, tuple[int, float]] = {}
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
@@ -58,41 +69,42 @@ class Upstream:
             await asyncio.sleep(CHECK_S)
             await self.check()
 
-    async def check(self) -> None:
+    async def check(self, api_key: str = "") -> None:
         """Renew `problem`, and the limits."""
         before = self.problem
         with suppress(ApiError):
-            await self.models()
+            await self.models(api_key)
         if self.problem != before:
             logger.warning(self.problem or "The model's server answers again.")
 
-    async def models(self) -> list[Json]:
-        """The server's models. A server without that route has none."""
+    async def models(self, api_key: str = "") -> list[Json]:
+        """The server's models. A server without that route has none. `api_key` is the caller's."""
         timeout = aiohttp.ClientTimeout(total=CHECK_TIMEOUT_S)
         self._read_key()
         try:
             with self._translated():
-                async with self._send("GET", "models", timeout=timeout) as response:
+                async with self._send("GET", "models", api_key, timeout=timeout) as response:
                     if response.status not in (200, 404, 405):
                         raise await self._refusal(response)
                     body = await response.read() if response.ok else b"{}"
                 self._models = msgspec.json.decode(body, type=_Models).data or []
         except ApiError as error:
-            self.problem = error.message
-            self._metrics.upstream_up.set(0)
+            self.problem = None if error.status == 401 else error.message  # It wants callers' keys.
+            self._metrics.upstream_up.set(self.problem is None)
             raise
-        self.problem = None
+        self.problem, self._listed_s = None, time.monotonic()
         self._metrics.upstream_up.set(1)
         return self._models
 
-    async def limit(self, model: str) -> int | None:
+    async def limit(self, model: str, api_key: str = "") -> int | None:
         """The tokens that a model takes with its answer, if the server has named them."""
-        if self.problem:  # The server may have started since.
-            await self.check()
+        # The server may have started since, or show its models only to callers with a key.
+        if self.problem or (api_key and time.monotonic() > self._listed_s + 2 * CHECK_S):
+            await self.check(api_key)
         refused, until_s = self._refused_limits.get(model, (0, 0.0))
         return refused if time.monotonic() < until_s else listed_limit(self._models, model)
 
-    async def complete(self, request: Json) -> AsyncGenerator[list[Chunk], None]:
+    async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Chunk], None]:
         """The chunks of an answer, as many at once as have arrived. Closing the generator cancels
         the call. Raises `Overflow` and other `ApiError`."""
         streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
@@ -100,7 +112,7 @@ class Upstream:
         outcome = "cancelled"
         try:
             with self._translated():
-                async with self._send("POST", "chat/completions", data=body) as response:
+                async with self._send("POST", "chat/completions", api_key, data=body) as response:
                     if response.status != 200:
                         raise await self._refusal(response)
                     has_ended = False
@@ -110,30 +122,64 @@ class Upstream:
                         )
                         yield chunks
                     outcome = "ok" if has_ended else "failed"
-        except Overflow as overflow:
-            outcome = "overflow"
-            self._learn(request["model"], overflow.limit)
-            raise
         except ApiError as error:
-            outcome = "failed" if error.status >= 500 else "refused"
+            outcome = self._note_failure(request["model"], error)
             raise
         finally:
             self._metrics.calls.labels(outcome).inc()
 
+    async def relay(
+        self, api_key: str, headers: Mapping[str, str], request: Json
+    ) -> AsyncGenerator[Reply, None]:
+        """The response to a caller's own request, in the pieces in which it arrives. Otherwise as
+        `complete`."""
+        body = aiohttp.BytesPayload(msgspec.json.encode(request), content_type="application/json")
+        options = {"data": body, "headers": _passed_on(headers)}
+        outcome, is_first = "cancelled", True
+        try:
+            with self._translated():
+                async with self._send("POST", "chat/completions", api_key, **options) as response:
+                    if response.status != 200:
+                        raise await self._refusal(response)
+                    passed = _passed_on(response.headers)
+                    async for data in response.content.iter_any():
+                        if is_first and (overflow := _overflow_in_stream(data)):
+                            overflow.reply = Reply(200, passed, data)
+                            raise overflow
+                        is_first = False
+                        yield Reply(200, passed, data)
+                    outcome = "ok"
+        except ApiError as error:
+            outcome = self._note_failure(request["model"], error)
+            raise
+        finally:
+            self._metrics.calls.labels(outcome).inc()
+
+    def _note_failure(self, model: str, error: ApiError) -> str:
+        """Returns the outcome of the call, for the metrics."""
+        if not isinstance(error, Overflow):
+            return "failed" if error.status >= 500 else "refused"
+        if error.limit is not None:
+            self._learn(model, error.limit)
+        return "overflow"
+
     def _send(
-        self, method: str, path: str, **options: Any
+        self, method: str, path: str, callers_key: str, **options: Any
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        headers = {"Authorization": f"Bearer {self._api_key}"} if self._api_key else None
-        url = f"{self._url}/{path}"
-        return self._http.request(method, url, headers=headers, allow_redirects=False, **options)
+        if api_key := callers_key if self._passes_keys else self._api_key:
+            options["headers"] = [
+                *options.get("headers", ()),
+                ("Authorization", f"Bearer {api_key}"),
+            ]
+        return self._http.request(method, f"{self._url}/{path}", allow_redirects=False, **options)
 
     def _read_key(self) -> None:
         if self._key_file is not None:
             with suppress(OSError, UnicodeDecodeError):  # The server's refusal reports it.
                 self._api_key = "".join(self._key_file.read_text("ascii").split())
 
-    def _learn(self, model: str, limit: int | None) -> None:
-        if limit is None or limit == listed_limit(self._models, model):
+    def _learn(self, model: str, limit: int) -> None:
+        if limit == listed_limit(self._models, model):
             self._refused_limits.pop(model, None)
         elif model in self._refused_limits or len(self._refused_limits) < REFUSED_LIMITS_MAX:
             self._refused_limits[model] = limit, time.monotonic() + REFUSED_LIMIT_S
@@ -158,12 +204,19 @@ class Upstream:
                 yield chunks
 
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:
-        body: Any = await response.text(errors="replace")
+        data = await response.read()
+        data = data.replace(self._api_key.encode(), b"[key]") if self._api_key else data
+        body: Any = data.decode(errors="replace")
         with suppress(msgspec.DecodeError):
             body = msgspec.json.decode(body)
-        return self._error(response.status, body, response.headers.get("Retry-After", ""))
+        error = self._error(response.status, body, response.headers.get("Retry-After", ""))
+        if response.status >= 400 and (self._passes_keys or response.status not in (401, 403)):
+            error.reply = Reply(response.status, _passed_on(response.headers), data)
+        return error
 
     def _error(self, status: int, body: Any, retry_after: str = "") -> ApiError:
+        if status in (401, 403) and self._passes_keys:
+            return ApiError(401, "invalid_api_key", "The model's server refuses your API key.")
         if status in (401, 403):  # The body may quote a part of the key.
             text = "The model's server refuses the gateway's key. Give the gateway the right one."
             return upstream_failed(text)
@@ -196,3 +249,17 @@ class Upstream:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             text = f"The model's server does not speak Chat Completions: {error}."
             raise upstream_failed(text) from error
+
+
+def _passed_on(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    return [(name, value) for name, value in headers.items() if name.lower() not in _HOP_HEADERS]
+
+
+def _overflow_in_stream(first: bytes) -> Overflow | None:
+    """vLLM and LiteLLM may begin a stream before they find that the prompt is too long."""
+    if not first.startswith(b'data: {"error"'):
+        return None
+    try:
+        return as_overflow(msgspec.json.decode(first[5:].partition(b"\n")[0]))
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None

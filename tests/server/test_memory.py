@@ -7,12 +7,9 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MIB, HttpLimits, Settings
+from context_node.base.memory_limit import UNLIMITED_BYTES, memory_limit
 from context_node.server import memory, options
-from context_node.server.options import (
-    UNLIMITED_BYTES,
-    cache_shares,
-    memory_limit,
-)
+from context_node.server.options import cache_shares
 from context_node.state.api.requests import ReadWindow
 from support.api.service_calls import append
 from support.machine.waiting import until

@@ -10,8 +10,15 @@ from dataclasses import dataclass
 
 from context_gateway.chains.chain import Chain, Record, Stored, stored_response
 from context_gateway.chains.tenants import Known, Tenant
-from context_gateway.protocol.errors import ApiError, Json, not_found
-from context_gateway.protocol.ids import Group, digest_text, group_of, is_chain, new_chain
+from context_gateway.protocol.errors import ApiError, Json, needs_store, not_found
+from context_gateway.protocol.ids import (
+    Group,
+    digest_text,
+    group_of,
+    is_chain,
+    new_chain,
+    random_text,
+)
 from context_gateway.protocol.items import (
     CALLS,
     COMPACTION,
@@ -42,10 +49,14 @@ class Place:
     """The parent was not looked up, as it is the response of this. It may be deleted by now."""
 
 
-async def find_place(tenant: Tenant, request: Request, *, may_assume: bool = False) -> Place:
+async def find_place(tenant: Tenant | None, request: Request, *, may_assume: bool = False) -> Place:
     """Raises `ApiError` if the request names something that this tenant does not have. With
     `may_assume`, the caller checks `Place.assumed`."""
     previous, items = request.body.previous_response_id, request.items
+    if not (request.is_stored or request.names_stored):
+        return Place(None, 0, items, random_text())
+    if tenant is None:
+        raise needs_store("previous_response_id" if previous else "input")
     digests = prefix_digests(request.conversation or previous or "", items)
     chain, stored, parent_seq = None, None, 0
     if may_assume and (group := group_of(previous)):

@@ -68,9 +68,6 @@ class Tenant:
     key: Key
     """From the newest check. A key with another prefix gets a new tenant."""
     shared: Shared = field(default_factory=Shared)
-    excesses: dict[str, float] = field(default_factory=dict)
-    """By model, its count of a refused window for each token of the store's. It is for windows that
-    are not stored, which have no context to remember it."""
 
     @property
     def prefix(self) -> str:

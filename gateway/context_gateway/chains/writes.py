@@ -174,8 +174,13 @@ def named(group: Group, items: Sequence[Json]) -> list[Json]:
 
 
 def _batches(group: Group, items: Sequence[Json]) -> Iterator[list[Json]]:
+    return in_batches(named(group, items))
+
+
+def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
+    """The items in as many appends as the store needs."""
     batch, size = list[Json](), 0
-    for item in named(group, items):
+    for item in items:
         own = len(msgspec.json.encode(item)) if len(items) > 1 else 0
         if batch and (size + own > BATCH_BYTES or len(batch) == BATCH_ITEMS):
             yield batch

@@ -1,8 +1,16 @@
 """Errors in the shape of OpenAI's API. Each message says what to do."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 Json = dict[str, Any]
+
+
+class Reply(NamedTuple):
+    """A response of the model's server, or a piece of one."""
+
+    status: int
+    headers: list[tuple[str, str]]
+    body: bytes
 
 
 class ApiError(Exception):
@@ -18,6 +26,8 @@ class ApiError(Exception):
         self.param = param
         self.retry_after = retry_after
         """The value of the header `Retry-After`, if there is one."""
+        self.reply: Reply | None = None
+        """The refusal of the model's server that has caused it, for callers who can read that."""
 
     def body(self) -> Json:
         """The member `error` of a response."""
@@ -45,6 +55,11 @@ def unsupported(what: str, advice: str, param: str | None) -> ApiError:
     """For a feature of OpenAI's own service."""
     message = f"This gateway does not support {what}. {advice}"
     return ApiError(400, "unsupported_parameter", message, param)
+
+
+def needs_store(param: str | None = None) -> ApiError:
+    text = "This gateway has no store. Send the whole history, or start the gateway with --url."
+    return ApiError(400, "unsupported_parameter", text, param)
 
 
 def not_found(kind: str, name: str, param: str | None = None) -> ApiError:

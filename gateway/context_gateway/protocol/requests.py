@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
-from context_gateway.protocol.items import parse_items
+from context_gateway.protocol.items import COMPACTION, REFERENCE, parse_items
 from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
 
 Truncation = Literal["auto", "disabled"]
@@ -82,10 +82,17 @@ class Request:
     tool_choice: str | Json
     conversation: str | None
     truncation: Truncation
+    size_bytes: int
 
     @property
     def is_stored(self) -> bool:
         return self.body.store is not False
+
+    @property
+    def names_stored(self) -> bool:
+        """Whether it refers to anything that the store has, and so does not carry its history."""
+        is_named = any(item["type"] in (REFERENCE, COMPACTION) for item in self.items)
+        return is_named or bool(self.conversation or self.body.previous_response_id)
 
     def chat_metadata(self) -> Json:
         """For the context of a new chain."""
@@ -179,4 +186,6 @@ def parse_request(data: bytes, truncation: Truncation) -> Request:
         raise invalid("input is required: a text, or a list of items.", "input")
     choice, tools = parse_choice(body.tool_choice or "auto", parse_tools(body.tools or ()))
     truncation = body.truncation or truncation
-    return Request(body, body.model, items, tools, choice, conversation or None, truncation)
+    return Request(
+        body, body.model, items, tools, choice, conversation or None, truncation, len(data)
+    )

@@ -1,6 +1,5 @@
 """The application: who may call, what an error looks like, and the routes about the gateway."""
 
-import asyncio
 import ipaddress
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -9,38 +8,34 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
-from context_gateway.chains.tenants import Tenants
-from context_gateway.metrics import Metrics
-from context_gateway.protocol.errors import ApiError, not_found
-from context_gateway.routes import conversations, responses
-from context_gateway.routes.calls import SERVICES, TENANT, Services, as_api_error, respond
+from context_gateway.admission import Admission
+from context_gateway.protocol.errors import ApiError, needs_store, not_found
+from context_gateway.routes import completions, conversations, responses
+from context_gateway.routes.calls import SERVICES, TENANT, as_api_error, bearer_key, respond
+from context_gateway.services import running_services
 from context_gateway.settings import Settings
-from context_gateway.upstream import Upstream
 
-BODY_BYTES_MAX = 64 << 20
+ADMISSION = web.AppKey("admission", Admission)
+
+WITHOUT_STORE = ("/v1/chat/completions", "/v1/responses", "/v1/responses/input_tokens")
+"""With the list of models, the routes that work without a store."""
 
 routes = web.RouteTableDef()
 
 
 def make_app(settings: Settings) -> web.Application:
     async def services(app: web.Application) -> AsyncIterator[None]:
-        metrics, tenants = Metrics(), Tenants(settings.url, settings.store_tls)
-        upstream = Upstream(settings, metrics)
-        await upstream.check()
-        app[SERVICES] = Services(settings, tenants, upstream, metrics)
-        checks = asyncio.create_task(upstream.keep_checking(), name="checks of the upstream")
-        yield
-        checks.cancel()
-        with suppress(asyncio.CancelledError):
-            await checks
-        await upstream.close()
-        await tenants.close()
+        async with running_services(settings) as app[SERVICES]:
+            yield
 
+    admission = Admission(settings.memory_bytes)
     app = web.Application(
-        middlewares=[_answer_errors, _authenticate], client_max_size=BODY_BYTES_MAX
+        middlewares=[_answer_errors, _authenticate, _admit],
+        client_max_size=admission.body_bytes_max + 1,
     )
+    app[ADMISSION] = admission
     app.cleanup_ctx.append(services)
-    app.add_routes([*responses.routes, *conversations.routes, *routes])
+    app.add_routes([*completions.routes, *responses.routes, *conversations.routes, *routes])
     return app
 
 
@@ -65,19 +60,36 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
         return await handler(request)
     services = request.app[SERVICES]
     # A node on this machine needs no key, so any web page could use it through the gateway.
-    scheme, _, key = request.headers.get("Authorization", "").partition(" ")
     if "Origin" in request.headers:
         raise ApiError(403, "browser_refused", "Call the gateway from your server, not a browser.")
-    # Before the body is read: parsing a large one would stall all other callers.
-    tenant = await services.tenants.check(
-        key if scheme.lower() == "bearer" else "",
-        needs_store=request.path.startswith(("/v1/responses", "/v1/conversations")),
-    )
-    if not tenant.has_key and not services.settings.allow_open and not _is_local(request):
-        text = "The store needs no API key, so the gateway serves only this machine. Give the"
-        raise ApiError(403, "open_store", f"{text} store keys, or use --allow-open.")
-    request[TENANT] = tenant
+    if services.tenants is not None:
+        # Before the body is read: parsing a large one would stall all other callers.
+        request[TENANT] = await services.tenants.check(
+            bearer_key(request),
+            needs_store=request.path.startswith(("/v1/responses", "/v1/conversations")),
+        )
+    elif request.path not in WITHOUT_STORE and not request.path.startswith("/v1/models"):
+        raise needs_store()
+    is_open = TENANT not in request or not request[TENANT].has_key
+    if is_open and not services.settings.allow_open and not _is_local(request):
+        text = (
+            "The gateway checks no API keys, so it serves only this machine. Give it a store with"
+        )
+        raise ApiError(403, "open_store", f"{text} keys, or use --allow-open.")
     return await handler(request)
+
+
+@web.middleware
+async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
+    if not request.body_exists or request.match_info.http_exception is not None:
+        return await handler(request)
+    admission = request.app[ADMISSION]
+    length = None if "Content-Encoding" in request.headers else request.content_length
+    try:
+        async with admission.admitted(length, request.read):
+            return await handler(request)
+    except web.HTTPRequestEntityTooLarge:
+        raise admission.too_large() from None
 
 
 def _is_local(request: web.Request) -> bool:
@@ -95,7 +107,10 @@ def _is_loopback(host: str) -> bool:
 @routes.get("/v1/models/{name:.+}")
 async def models(request: web.Request) -> web.Response:
     defaults = {"object": "model", "created": 0, "owned_by": "upstream"}
-    found = [defaults | model for model in await request.app[SERVICES].upstream.models()]
+    found = [
+        defaults | model
+        for model in await request.app[SERVICES].upstream.models(bearer_key(request))
+    ]
     if (name := request.match_info.get("name")) is None:
         return respond({"object": "list", "data": found})
     for model in found:

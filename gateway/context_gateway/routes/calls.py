@@ -1,35 +1,37 @@
 """What the handlers share: their services, errors in OpenAI's shape, and pages of items."""
 
 import logging
-from dataclasses import dataclass
+from contextlib import AbstractAsyncContextManager, nullcontext
 
 import msgspec
 from aiohttp import web
 
 import contextstore
 from context_gateway.chains.chain import Chain
-from context_gateway.chains.tenants import Tenant, Tenants
-from context_gateway.metrics import Metrics
+from context_gateway.chains.tenants import Tenant
 from context_gateway.protocol.errors import ApiError, Json, Overflow, invalid, not_found
 from context_gateway.protocol.items import as_listed
-from context_gateway.settings import Settings
-from context_gateway.upstream import Upstream
+from context_gateway.services import Services
 
 logger = logging.getLogger(__name__)
 
 PAGE_ITEMS, PAGE_ITEMS_MAX = 20, 100
 
 
-@dataclass(frozen=True, slots=True)
-class Services:
-    settings: Settings
-    tenants: Tenants
-    upstream: Upstream
-    metrics: Metrics
-
-
 SERVICES = web.AppKey("services", Services)
 TENANT = web.RequestKey("tenant", Tenant)
+"""Absent without a store."""
+
+
+def bearer_key(request: web.Request) -> str:
+    """The caller's API key; empty if it has sent none."""
+    scheme, _, key = request.headers.get("Authorization", "").partition(" ")
+    return key if scheme.lower() == "bearer" else ""
+
+
+def answering(request: web.Request) -> AbstractAsyncContextManager[None]:
+    """`Tenant.answering`. Without a store, only the model's server has limits."""
+    return request[TENANT].answering() if TENANT in request else nullcontext()
 
 
 def respond(body: Json, status: int = 200) -> web.Response:
@@ -43,10 +45,10 @@ def as_api_error(error: Exception) -> ApiError:
     match error:
         case ApiError():
             return error
-        case web.HTTPRequestEntityTooLarge():
-            return ApiError(413, "request_too_large", "The body is too large. Send smaller files.")
         case web.HTTPException():
-            text = "The gateway serves /v1/responses, /v1/conversations and /v1/models."
+            text = (
+                "The gateway serves chat/completions, responses, conversations and models in /v1."
+            )
             return ApiError(error.status, "unknown_url", f"{error.reason}. {text}")
         case contextstore.AccessDenied(status=401):
             text = "The API key is missing or unknown. Give the SDK a key of Context Store."

@@ -12,12 +12,21 @@ from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Stored
 from context_gateway.chains.deletions import delete_response
 from context_gateway.chains.places import find_place, find_response, writable_chain
+from context_gateway.protocol.chat_requests import chat_names
 from context_gateway.protocol.chunks import Usage
 from context_gateway.protocol.errors import Json, not_found, unsupported
 from context_gateway.protocol.ids import Group, random_text
 from context_gateway.protocol.items import COMPACTION, as_listed
 from context_gateway.protocol.requests import Request, parse_request
-from context_gateway.routes.calls import SERVICES, TENANT, as_api_error, item_page, respond
+from context_gateway.routes.calls import (
+    SERVICES,
+    TENANT,
+    answering,
+    as_api_error,
+    bearer_key,
+    item_page,
+    respond,
+)
 from context_gateway.turns import Turn
 
 routes = web.RouteTableDef()
@@ -31,7 +40,7 @@ STREAM_HEADERS = {
 
 @routes.post("/v1/responses")
 async def create(request: web.Request) -> web.StreamResponse:
-    async with request[TENANT].answering():
+    async with answering(request):
         asked = await _parse(request)
         turn = _turn(request, asked)
         async with aclosing(turn.events()) as batches:
@@ -141,12 +150,15 @@ async def cancel(request: web.Request) -> web.Response:
 
 
 async def _parse(request: web.Request) -> Request:
-    return parse_request(await request.read(), request.app[SERVICES].settings.truncation)
+    asked = parse_request(await request.read(), request.app[SERVICES].settings.truncation)
+    if TENANT not in request:
+        asked.body.store = False
+    return asked
 
 
 def _turn(request: web.Request, asked: Request) -> Turn:
-    services = request.app[SERVICES]
-    return Turn(request[TENANT], asked, services.upstream, services.settings, services.metrics)
+    names = chat_names(msgspec.structs.asdict(asked.body), request.headers)
+    return Turn(request.app[SERVICES], request.get(TENANT), bearer_key(request), asked, names)
 
 
 async def _find(request: web.Request) -> tuple[Chain, Stored]:

@@ -23,6 +23,7 @@ import click
 from context_node import __version__
 from context_node.base.config.settings import Settings
 from context_node.base.config.sources import SettingsError, load_settings, setting_options
+from context_node.base.memory_limit import memory_limit
 from context_node.server.exits import CannotStart
 
 ENTRY_POINT_GROUP = "contextstore.commands"
@@ -133,7 +134,8 @@ def _load_added(entry: EntryPoint) -> click.Command:
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 @click.version_option(__version__, prog_name="contextstore", message="%(prog)s %(version)s")
-def main() -> None:
+@click.pass_context
+def main(context: click.Context) -> None:
     """Context Store keeps every message of LLM conversations and gives the model a window that fits
     its token budget.
 
@@ -147,6 +149,11 @@ def main() -> None:
     Exit codes: 0 success; 1 failure while running; 2 could not start, or invalid arguments; 130
     stopped by Ctrl-C.
     """
+    if context.invoked_subcommand == "gateway":
+        # The gateway imports nothing of the node. It gets the node's smaller vocabularies here.
+        from context_node import vocabularies  # noqa: F401
+
+        context.default_map = {"gateway": {"memory_mib": max(256, memory_limit() >> 20)}}
 
 
 @click.command("dev")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from context_node.admission.fair_queue import FREE_BYTES_MIN
 from context_node.base.config.settings import MIB
-from context_node.server.options import UNLIMITED_BYTES
+from context_node.base.memory_limit import UNLIMITED_BYTES
 
 HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3
 """The memory that stays free for a burst: this size, or this share of a small limit."""

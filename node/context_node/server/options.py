@@ -7,17 +7,15 @@ The sizes of the caches follow from the memory limit of the process:
 docs/design/storage.md ("Caches follow the memory limit") has the shares.
 """
 
-import os
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 import msgspec
 
 from context_node import __version__
 from context_node.base.config.settings import MIB, ClusterOptions, Settings
+from context_node.base.memory_limit import UNLIMITED_BYTES, memory_limit
 from context_node.base.security.tls import Credentials
 from context_node.cluster.nodes.members import address
 from context_node.jobs.backup.destination import Destination
@@ -28,10 +26,6 @@ from context_node.service.preparation import defaults_for
 from context_node.state.shard.commands import NEWEST, Defaults, Rules
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
-
-UNLIMITED_BYTES = 512 * MIB
-"""The limit that a process without one assumes, unless the machine has less. Other programs may
-share the machine."""
 
 RESERVED_BYTES = 256 * MIB
 """Memory that is no cache: the code, all vocabularies, the log and changes that await a flush."""
@@ -137,18 +131,6 @@ def cache_shares(limit_bytes: int) -> CacheShares:
     )
 
 
-def memory_limit(root: Path = Path("/")) -> int:
-    """The memory that this process may use, in bytes: the lowest limit of its cgroup and the
-    cgroups above it. `root` is the directory with `proc` and `sys`."""
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    limits = []
-    for path in _limit_files(root):
-        with suppress(OSError, ValueError):  # no such level, or "max"
-            limits.append(int(path.read_text()))
-    # Version 1 has a huge number for "no limit".
-    return min([each for each in limits if each < machine], default=min(machine, UNLIMITED_BYTES))
-
-
 def _within_memory(settings: Settings, limit_bytes: int) -> Settings:
     """The defaults of the largest buffers suit `UNLIMITED_BYTES`. With less memory, those that were
     left at their defaults shrink: to a quarter at half of it."""
@@ -173,23 +155,6 @@ def _within_memory(settings: Settings, limit_bytes: int) -> Settings:
     )
     limits = replace(limits, admission=admission, file_bytes_max=file_bytes)
     return replace(settings, limits=limits, maintenance=logs)
-
-
-def _limit_files(root: Path) -> Iterator[Path]:
-    """The files that may have a limit; see cgroups(7). A container sees its own cgroup at the top
-    of the mount, even if /proc names the path on the host."""
-    try:
-        lines = (root / "proc/self/cgroup").read_text().splitlines()
-    except OSError:
-        return
-    for line in lines:
-        _, controllers, name = line.split(":", 2)
-        group = PurePosixPath(name.lstrip("/"))
-        for level in (group, *group.parents):
-            if not controllers:
-                yield root / "sys/fs/cgroup" / level / "memory.max"
-            elif "memory" in controllers.split(","):
-                yield root / "sys/fs/cgroup/memory" / level / "memory.limit_in_bytes"
 
 
 def _check_addresses(cluster: ClusterOptions) -> None:

@@ -34,6 +34,7 @@ from prometheus_client import CollectorRegistry
 
 from context_node import __version__, vocabularies
 from context_node.base.config.settings import Settings
+from context_node.base.memory_limit import memory_limit
 from context_node.base.security.api_keys import KeyFileError, KeyRing, keys_from_environment
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.base.security.files import Reloadable
@@ -51,7 +52,7 @@ from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
 from context_node.server.metrics import node_registry
 from context_node.server.node import Node, Tasks
-from context_node.server.options import memory_limit, node_options
+from context_node.server.options import node_options
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK

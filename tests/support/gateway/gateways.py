@@ -24,6 +24,11 @@ class Gateway:
     def post(self, input: Any = None, **body: Any) -> httpx.Response:
         return self.http.post("/responses", json={"model": "chat", "input": input, **body})
 
+    def chat(self, messages: list[Json], **body: Any) -> httpx.Response:
+        return self.http.post(
+            "/chat/completions", json={"model": "chat", "messages": messages, **body}
+        )
+
     def ask(self, input: Any, after: Json | None = None, **body: Any) -> Json:
         """A response that has succeeded, and that follows the response `after`."""
         response = self.post(
@@ -52,7 +57,7 @@ def announced_url(running: RunningNode) -> str:
 
     def found() -> list[str]:
         assert running.process.poll() is None, "".join(running.errors)
-        return re.findall(r"Responses API: (\S+)", "".join([*running.errors]))
+        return re.findall(r"Gateway: (\S+)", "".join([*running.errors]))
 
     wait_until(found, "the gateway listens")
     return found()[0]
@@ -60,11 +65,12 @@ def announced_url(running: RunningNode) -> str:
 
 @contextmanager
 def running_gateway(
-    store_url: str,
+    store_url: str | None,
     upstream: str,
     *options: str,
     key: str = "any",
     authority: str = "",
+    upstream_key: str = KEY,
 ) -> Iterator[Gateway]:
     """On a free port. Its calls have this key."""
     words = [
@@ -72,14 +78,13 @@ def running_gateway(
         "gateway",
         "--port",
         "0",
-        "--url",
-        store_url,
+        *(("--url", store_url) if store_url else ()),
         "--upstream",
         upstream,
         *options,
     ]
     with running_process(
-        words, ready=False, UPSTREAM_API_KEY=KEY, CONTEXTSTORE_CA_CERT=authority
+        words, ready=False, UPSTREAM_API_KEY=upstream_key, CONTEXTSTORE_CA_CERT=authority
     ) as running:
         url, headers = announced_url(running), {"Authorization": f"Bearer {key}"}
         with httpx.Client(base_url=url, headers=headers, timeout=120, trust_env=False) as http:

@@ -19,6 +19,8 @@ from typing import Any
 
 from aiohttp import ClientSession, web
 
+from context_gateway.protocol.answers import Answer
+
 Json = dict[str, Any]
 Step = Json | threading.Event | bytes
 """A chunk, an event to wait for, or raw bytes."""
@@ -96,6 +98,16 @@ class Model:
         usage |= {"prompt_tokens_details": {"cached_tokens": cached}}  # type: ignore[dict-item]
         if not self.real_url:
             self.usages.append(usage)
+        if not body.get("stream"):
+            joined = Answer()
+            for step in play:
+                joined.feed(step if isinstance(step, dict) else {})
+            choice = {
+                "index": 0,
+                "message": joined.message(),
+                "finish_reason": joined.finish_reason,
+            }
+            return web.json_response({"choices": [choice], "usage": usage})
         stream = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await stream.prepare(request)
         try:

@@ -1,0 +1,171 @@
+"""Records the chats of apps that send their whole history, each as one context.
+
+The id of a context is a hash of two answers in a row, so a later request finds it, and two users
+who both got "Hello!" stay apart. A request without an earlier answer, such as one for a title, is
+not recorded. The id of an answer's message is a hash of all answers so far, so an edited question
+or another try begins a branch at the last answer that the store has.
+
+Recording follows the answer, and never fails it. What was missed comes with the next request.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from context_gateway.chains.chain import Chain
+from context_gateway.chains.tenants import CHAINS_MAX, Tenant
+from context_gateway.chains.writes import configure, in_batches
+from context_gateway.metrics import Metrics
+from context_gateway.protocol.errors import Json
+from context_gateway.protocol.histories import Answers, answers_in
+from context_gateway.protocol.ids import digest_text
+from contextstore import ContextStoreError, NotFound
+
+logger = logging.getLogger(__name__)
+
+CLOSE_S = 5.0
+"""How long the last recordings may take when the gateway stops."""
+
+_OF_STORE = ("pinned", "hidden", "open", "token_count", "inserted_at", "metadata", "usage")
+"""Members of a message that no caller of the gateway may set."""
+
+
+class Chat(NamedTuple):
+    """A request's history with its new answer."""
+
+    messages: Sequence[Json]
+    format: str
+    usage: Json | None
+    """Of the answer, with its `model`."""
+    names: Json
+    """The `user` and the `session`, as far as the request names them."""
+    settings: Json
+    """Members of the PUT that creates its context."""
+    size_bytes: int
+
+
+class Recorder:
+    """Owns the recordings in progress, which hold at most `bytes_max`, or else one alone."""
+
+    def __init__(
+        self,
+        metrics: Metrics,
+        bytes_max: int,
+        in_thread: Callable[[int, Callable[[], Answers]], Awaitable[Answers]],
+    ) -> None:
+        self._metrics, self._bytes_max, self._in_thread = metrics, bytes_max, in_thread
+        self._tasks: dict[asyncio.Task[None], int] = {}
+        self._contexts: dict[str, asyncio.Future[str | None]] = {}
+        """By the newest pair of a chat, the id of its context once it is recorded that far."""
+
+    def record(self, tenant: Tenant, chat: Chat) -> None:
+        """Begin to record a chat."""
+        if self._tasks and sum(self._tasks.values()) + chat.size_bytes > self._bytes_max:
+            return self._fail("too many recordings are waiting for the store")
+        task = asyncio.create_task(self._record(tenant, chat), name="recording")
+        self._tasks[task] = chat.size_bytes
+        task.add_done_callback(self._tasks.pop)
+
+    async def close(self) -> None:
+        if self._tasks:
+            _, late = await asyncio.wait(self._tasks, timeout=CLOSE_S)
+            for task in late:
+                task.cancel()
+
+    async def _record(self, tenant: Tenant, chat: Chat) -> None:
+        answers = await self._in_thread(chat.size_bytes, lambda: answers_in(chat.messages))
+        if (newest := len(answers.ends) - 2) < 0:
+            return self._metrics.recordings.labels("skipped").inc()
+        scope = msgspec.json.encode([tenant.prefix, chat.names], order="sorted").decode()
+        earlier = self._contexts.pop(answers.pair(newest - 1, scope), None) if newest else None
+        recorded = self._contexts[answers.pair(newest, scope)] = asyncio.Future()
+        if len(self._contexts) > CHAINS_MAX:
+            del self._contexts[next(iter(self._contexts))]
+        context_id = None
+        try:
+            known_id = None if earlier is None else await earlier
+            context_id = await _store(tenant, chat, answers, scope, known_id)
+            self._metrics.recordings.labels("ok" if context_id else "skipped").inc()
+        except ContextStoreError as error:
+            self._fail(error.message)
+        finally:
+            recorded.set_result(context_id)
+
+    def _fail(self, reason: str) -> None:
+        self._metrics.recordings.labels("failed").inc()
+        logger.warning("A chat was not recorded: %s", reason)
+
+
+async def _store(
+    tenant: Tenant, chat: Chat, answers: Answers, scope: str, known_id: str | None
+) -> str | None:
+    """Returns the id of the chat's context; None if it has to wait for an anchor. `known_id` is
+    that of a context which probably has all earlier answers."""
+    count = len(answers.ends) - 1
+    if known_id is not None:
+        try:
+            await _append(Chain(tenant, known_id), chat, answers, count)
+            return known_id
+        except NotFound:
+            pass  # It was erased, or has other answers before these.
+    for number in answers.anchors():
+        chain = Chain(tenant, f"chat_{answers.pair(number, scope)}")
+        if await _exists(chain):
+            await _append(chain, chat, answers, await _count_stored(chain, answers.ids[:count]))
+            return chain.id
+        if number == count - 1:
+            await configure(chain, {**chat.settings, "default_metadata": chat.names})
+            await _append(chain, chat, answers, 0)
+            return chain.id
+    return None
+
+
+async def _exists(chain: Chain) -> bool:
+    try:
+        return bool(await chain.get())
+    except NotFound:
+        return False
+
+
+async def _count_stored(chain: Chain, ids: Sequence[str]) -> int:
+    """The number of first answers that the context has. It usually has all."""
+    low, high, tried = 0, len(ids), len(ids)
+    while low < high:
+        if await chain.message(ids[tried - 1], media="reference") is None:
+            high = tried - 1
+        else:
+            low = tried
+        tried = (low + high + 1) // 2
+    return low
+
+
+async def _append(chain: Chain, chat: Chat, answers: Answers, stored: int) -> None:
+    """Append what follows the first `stored` answers. The new answer is an append of its own: after
+    another try, its question is there already."""
+    parent: int | str = answers.ids[stored - 1] if stored else 0
+    messages = [*_named(chat, answers, stored)]
+    if chat.usage:
+        messages[-1]["usage"] = chat.usage
+    own = answers.ends[-1] - answers.starts[-1]
+    for batch in [*in_batches(messages[:-own]), messages[-own:]]:
+        appended = await chain.context.append(
+            batch, format=chat.format, parent=parent, recall=False, create=False
+        )
+        parent = appended.seq
+
+
+def _named(chat: Chat, answers: Answers, stored: int) -> Iterator[Json]:
+    """The messages behind the first `stored` answers, with ids that make a repeat store nothing.
+    The last message of an answer has the id of that answer."""
+    for number in range(stored, len(answers.ids)):
+        first = answers.ends[number - 1] if number else 0
+        start, end, answer_id = answers.starts[number], answers.ends[number], answers.ids[number]
+        before = answers.ids[number - 1] if number else ""
+        question_id = digest_text(msgspec.json.encode([before, chat.messages[first:start]]))
+        for at, message in enumerate(chat.messages[first:end], first):
+            name = f"{question_id if at < start else answer_id}-{at}"
+            kept = {member: message[member] for member in message if member not in _OF_STORE}
+            yield {**kept, "id": answer_id if at == end - 1 else name}

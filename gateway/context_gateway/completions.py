@@ -1,0 +1,167 @@
+"""Answers one request of Chat Completions: fits its messages, and passes the rest through.
+
+Invariants: the model's input depends only on the request and on the model's limit. The caller gets
+the bytes of the model's server. A request that the library cannot read goes to the model as it is.
+"""
+
+import time
+from collections import Counter
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from functools import partial
+
+import msgspec
+
+from context_gateway.chains.recorder import Chat
+from context_gateway.chains.tenants import Tenant
+from context_gateway.checks import check_files
+from context_gateway.fitting import budget_within, recorded_settings
+from context_gateway.limits import Asker, Prompt, Room
+from context_gateway.protocol.answers import Answer
+from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names
+from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
+from context_gateway.services import Services
+from context_windows import FittedWindow
+from context_windows.formats.usage import read_counts
+
+READ_BYTES_MAX = 8 << 20
+"""An answer that is not streamed, or a line of a stream, is not recorded above this size."""
+
+
+class Completion:
+    """`api_key` is the caller's. `tenant` is None without a store."""
+
+    def __init__(
+        self,
+        services: Services,
+        tenant: Tenant | None,
+        api_key: str,
+        request: ChatRequest,
+        headers: Mapping[str, str],
+    ) -> None:
+        self.report: dict[str, str] = {}
+        """Headers for the response, which say what the model has got."""
+        self._services, self._tenant = services, tenant
+        self._request, self._headers = request, headers
+        self._asker = Asker(tenant.prefix if tenant else "", request.model, api_key)
+        self._named: Json | None = None
+        self._room = Room()
+        """That of the last prompt."""
+
+    async def replies(self) -> AsyncGenerator[Reply, None]:
+        """The response of the model's server, piece by piece. Raises `ApiError`."""
+        services, started_s, reader = self._services, time.monotonic(), _Reader()
+        call = partial(services.upstream.relay, self._asker.api_key, self._headers)
+        self._named = await services.fitter.named_policy(self._tenant, may_wait=False)
+        if services.settings.truncation == "disabled":
+            replies = call(self._request.members)
+        else:
+            prompt = await self._prompt(room := await services.limits.room(self._asker))
+            services.metrics.window_seconds.observe(time.monotonic() - started_s)
+            replies = services.limits.answer(self._asker, room, prompt, self._prompt, call)
+        try:
+            async with aclosing(replies):
+                async for reply in replies:
+                    reader.feed(reply.body)
+                    yield reply
+        finally:  # A client may leave as soon as it has the last chunk.
+            self._note(reader.finish())
+
+    async def _prompt(self, room: Room) -> Prompt:
+        request, fitter, self._room = self._request, self._services.fitter, room
+        given = {"model": request.model, "instructions": None, "tools": request.tools}
+        budget, size_bytes = budget_within(room, self._named), request.size_bytes
+        tokens_max = self._services.settings.context_tokens
+        try:
+            window = await fitter.fit(
+                request.messages, size_bytes, self._named, budget=budget, **given
+            )
+        except ApiError as error:
+            if isinstance(error, Overflow) and tokens_max:
+                raise
+            # The model's server may know the shape, or take more than the budget.
+            self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
+            return Prompt(request.members, 0)
+        if request.messages[-1].get("role") == "user":
+            check_files(window)
+        # The operator sets a limit for a server that would cut the input in silence.
+        if tokens_max and window.used_tokens > tokens_max:
+            raise Overflow("Shorten the system prompt or the tools.", room.limit)
+        messages, images = await fitter.within(room, window.messages, size_bytes, request.model)
+        ceilings = {
+            name: room.ceiling(wanted, window.used_tokens)
+            for name in CEILINGS
+            if type(wanted := request.members.get(name)) is int
+        }
+        self.report = _report(window, is_without_images=messages is not window.messages)
+        return Prompt(
+            {**request.members, **ceilings, "messages": messages}, window.used_tokens, images
+        )
+
+    def _note(self, answer: Answer) -> None:
+        """Count and record the answer, if the model has ended it."""
+        request, services = self._request, self._services
+        if answer.usage:
+            services.metrics.count_tokens(read_counts(answer.usage))
+        if self._tenant is not None and answer.finish_reason is not None:
+            chat = Chat(
+                [*request.messages, answer.message()],
+                "openai",
+                answer.usage and {**answer.usage, "model": request.model},
+                chat_names(request.members, self._headers),
+                recorded_settings(
+                    request.model, request.messages, self._room, self._named, request.tools
+                ),
+                request.size_bytes,
+            )
+            services.recorder.record(self._tenant, chat)
+
+
+def _report(window: FittedWindow, *, is_without_images: bool) -> dict[str, str]:
+    codes = Counter(each["code"] for each in window.omitted)
+    codes["media_over_limit"] += is_without_images
+    omitted = ", ".join(f"{code}={count}" for code, count in sorted((+codes).items()))
+    tokens = {"Contextstore-Window-Tokens": str(window.used_tokens)}
+    return tokens | ({"Contextstore-Omitted": omitted} if omitted else {})
+
+
+class _Reader:
+    """Finds the answer in the bytes of a response, which is a stream or one JSON object."""
+
+    def __init__(self) -> None:
+        self._answer = Answer()
+        self._rest = bytearray()
+        self._is_stream: bool | None = None
+
+    def feed(self, data: bytes) -> None:
+        if len(self._rest) <= READ_BYTES_MAX:
+            self._rest += data
+        if self._is_stream is None and (text := self._rest.lstrip()):
+            self._is_stream = not text.startswith(b"{")
+        if self._is_stream and b"\n" in data:
+            *lines, self._rest = self._rest.split(b"\n")
+            for line in lines:
+                if line.startswith(b"data:"):
+                    self._answer.feed(_decoded(line[5:]))
+
+    def finish(self) -> Answer:
+        match whole := _decoded(self._rest.removeprefix(b"data:")):
+            case {"choices": [{"message": dict(message)} as choice, *_]}:
+                calls = message.get("tool_calls")
+                calls = calls if isinstance(calls, list) else []
+                numbered = [
+                    call | {"index": at} for at, call in enumerate(calls) if type(call) is dict
+                ]
+                delta = {**message, "tool_calls": numbered}
+                self._answer.feed({**whole, "choices": [{**choice, "delta": delta}]})
+            case _:
+                self._answer.feed(whole)
+        return self._answer
+
+
+def _decoded(data: bytes | bytearray) -> Json:
+    """Empty for `[DONE]`, and for all else that is no object."""
+    try:
+        return msgspec.json.decode(data, type=Json)
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+        return {}

@@ -1,0 +1,149 @@
+"""Makes the window of a history that a request carries, with the library and in a thread."""
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+from urllib.parse import quote
+from weakref import WeakKeyDictionary
+
+from context_gateway.chains.tenants import CHECK_S, Tenant
+from context_gateway.checks import check_files
+from context_gateway.limits import Room
+from context_gateway.protocol.errors import Json, Overflow, invalid
+from context_gateway.protocol.histories import opening_count
+from context_gateway.settings import Settings
+from context_windows import ApiError, Cache, FittedWindow, Unprocessable
+from context_windows.api.settings import UNLIMITED, read_settings
+from context_windows.api.windows import fitted_window
+from context_windows.compaction.compactors import COMPACTORS
+from context_windows.compaction.options import StrategyConfig
+from contextstore import Unavailable
+
+POLICY_S = 5.0
+"""How long the store's policy is used before it is read again."""
+
+BUDGET_MAX = 10_000_000
+"""The largest that the store takes, for a window that must lose nothing."""
+
+LARGE_BYTES = 512 << 10
+"""Larger requests take turns in a thread of their own, so that they hold up no others."""
+
+_OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_ratio")
+
+Result = TypeVar("Result")
+
+
+class Fitter:
+    """Fits histories by the gateway's policy. Methods raise the gateway's `ApiError`."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._cache = Cache(settings.memory_bytes // 12)
+        self._threads = ThreadPoolExecutor(2, "fit"), ThreadPoolExecutor(1, "fit large")
+        self._policies = WeakKeyDictionary[Tenant, tuple[Json | None, float]]()
+        """With the time at which each was read."""
+
+    def close(self) -> None:
+        for threads in self._threads:
+            threads.shutdown(wait=False, cancel_futures=True)
+
+    async def in_thread(self, size_bytes: int, work: Callable[[], Result]) -> Result:
+        """Do work for a request of this size."""
+        threads = self._threads[size_bytes > LARGE_BYTES]
+        return await asyncio.get_running_loop().run_in_executor(threads, work)
+
+    async def named_policy(self, tenant: Tenant | None, *, may_wait: bool = True) -> Json | None:
+        """The operator's policy, or else the store's default one, as the store describes it. While
+        the store is unavailable, it is the one that was read last. Unless the request `may_wait`
+        for the store, it is none before the first read."""
+        if tenant is None:
+            return {"strategy": self._settings.policy} if self._settings.policy else None
+        if may_wait and tenant not in self._policies:
+            self._policies[tenant] = await self._read_policy(tenant), time.monotonic()
+        policy, read_s = self._policies.get(tenant, (None, -POLICY_S))
+        if time.monotonic() - read_s > POLICY_S:
+            with suppress(Unavailable, TimeoutError):
+                async with asyncio.timeout(CHECK_S):
+                    policy = await self._read_policy(tenant)
+            self._policies[tenant] = policy, time.monotonic()
+        return policy
+
+    async def fit(
+        self, history: Sequence[Json], size_bytes: int, named: Json | None, **given: object
+    ) -> FittedWindow:
+        """The window under a `named_policy`. `given` are arguments of `fit`, which override its
+        settings. Without a `budget` the window has everything."""
+        settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
+        settings["policy"] = chosen_policy(history, named, has_tools=bool(settings["tools"]))
+        return await self._fit(history, size_bytes, settings)
+
+    async def within(
+        self, room: Room, messages: list[Json], size_bytes: int, model: str
+    ) -> tuple[list[Json], int]:
+        """The messages of a window with no more images than the room takes, and the number of
+        their images."""
+        if room.images_max is not None and _count_images(messages) > room.images_max:
+            settings = {"model": model, "images_max": room.images_max}
+            check_files(window := await self._fit(messages, size_bytes, settings))
+            messages = window.messages
+        return messages, _count_images(messages)
+
+    async def _fit(self, history: Sequence[Json], size_bytes: int, given: Json) -> FittedWindow:
+        given = {**given, "budget": given.get("budget") or UNLIMITED}
+        try:
+            return await self.in_thread(size_bytes, partial(self._window, history, given))
+        except Unprocessable:
+            raise Overflow("Shorten the instructions or the tools.", None) from None
+        except ApiError as error:
+            raise invalid(error.message) from None
+
+    def _window(self, history: Sequence[Json], given: Json) -> FittedWindow:
+        """`fit` without its warnings: the gateway knows the limit of its model better."""
+        settings = read_settings(self._cache, model_family=self._settings.model_family, **given)
+        return fitted_window(history, settings, self._cache)
+
+    async def _read_policy(self, tenant: Tenant) -> Json | None:
+        if name := self._settings.policy:
+            policy: Json = await tenant.store.request("GET", f"/v1/policies/{quote(name, safe='')}")
+            return policy
+        policies = (await tenant.store.request("GET", "/v1/policies"))["policies"]
+        return next((each for each in policies if each["default"]), None)
+
+
+def chosen_policy(history: Sequence[Json], named: Json | None, *, has_tools: bool) -> Json:
+    """The strategy for a history, which keeps its opening. By default it is `agent` if the model
+    has tools."""
+    strategy = "agent" if has_tools else "last_n"
+    config: Json = {**named.get("config", {})} if named else {}
+    if named and named["strategy"] in COMPACTORS:  # The history is not the store's to summarize.
+        config = {name: config[name] for name in config.keys() & StrategyConfig.__struct_fields__}
+    elif named:
+        strategy = named["strategy"]
+    config["keep_first"] = max(config.get("keep_first", 0), opening_count(history))
+    return {"strategy": strategy, "config": config}
+
+
+def budget_within(room: Room, named: Json | None) -> int | None:
+    """The room's budget, or the policy's if that is smaller."""
+    return min(filter(None, (room.budget, named and named.get("token_budget"))), default=None)
+
+
+def recorded_settings(
+    model: str, history: Sequence[Json], room: Room, named: Json | None, tools: object
+) -> Json:
+    """For the context of a recorded chat, so that the console shows about the model's window."""
+    return {
+        "token_budget": min(budget_within(room, named) or BUDGET_MAX, BUDGET_MAX),
+        "policy": chosen_policy(history, named, has_tools=bool(tools)),
+        **({"model": model} if model else {}),
+        **({"retention": named["retention"]} if named and "retention" in named else {}),
+    }
+
+
+def _count_images(messages: list[Json]) -> int:
+    lists = (each["content"] for each in messages if isinstance(each.get("content"), list))
+    return sum(part.get("type") == "image_url" for parts in lists for part in parts)

@@ -1,0 +1,49 @@
+"""Reads the body of `POST /v1/chat/completions`, as far as the gateway needs it."""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from context_gateway.protocol.errors import Json, invalid
+from context_gateway.protocol.requests import decode
+
+CEILINGS = ("max_tokens", "max_completion_tokens")
+
+NAME_CHARS_MAX = 200
+_USER_HEADERS = ("X-OpenWebUI-User-Id",)
+_SESSION_HEADERS = ("X-OpenWebUI-Chat-Id", "X-Session-Id", "Session-Id", "Session_Id")
+"""Those of Open WebUI, opencode, Codex and pi."""
+
+
+class ChatRequest(NamedTuple):
+    members: Json
+    """All of the body."""
+    model: str
+    messages: list[Json]
+    tools: Any
+    size_bytes: int
+
+
+def parse_chat_request(data: bytes) -> ChatRequest:
+    """Raises `ApiError` unless it has messages. The model's server judges everything else."""
+    members = decode(data, Json)
+    messages, model = members.get("messages"), members.get("model") or ""
+    if not (isinstance(messages, list) and messages and all(type(at) is dict for at in messages)):
+        raise invalid("messages must be a list of objects with role and content.", "messages")
+    if not isinstance(model, str) or len(model) > NAME_CHARS_MAX:
+        raise invalid("model must be the name of a model. GET /v1/models lists them.", "model")
+    return ChatRequest(members, model, messages, members.get("tools") or None, len(data))
+
+
+def chat_names(members: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
+    """The `user` and the `session` that a request names, in either API."""
+    users = [
+        members.get("user"),
+        *map(headers.get, _USER_HEADERS),
+        members.get("safety_identifier"),
+    ]
+    sessions = [*map(headers.get, _SESSION_HEADERS), members.get("prompt_cache_key")]
+    return {
+        name: found[0][:NAME_CHARS_MAX]
+        for name, given in (("user", users), ("session", sessions))
+        if (found := [each for each in given if each and type(each) is str and each.isprintable()])
+    }

@@ -1,0 +1,41 @@
+"""Finds how much memory this process may use."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from context_node.base.config.settings import MIB
+
+UNLIMITED_BYTES = 512 * MIB
+"""The limit that a process without one assumes, unless the machine has less. Other programs may
+share the machine."""
+
+
+def memory_limit(root: Path = Path("/")) -> int:
+    """The memory that this process may use, in bytes: the lowest limit of its cgroup and the
+    cgroups above it. `root` is the directory with `proc` and `sys`."""
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    limits = []
+    for path in _limit_files(root):
+        with suppress(OSError, ValueError):  # no such level, or "max"
+            limits.append(int(path.read_text()))
+    # Version 1 has a huge number for "no limit".
+    return min([each for each in limits if each < machine], default=min(machine, UNLIMITED_BYTES))
+
+
+def _limit_files(root: Path) -> Iterator[Path]:
+    """The files that may have a limit; see cgroups(7). A container sees its own cgroup at the top
+    of the mount, even if /proc names the path on the host."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _, controllers, name = line.split(":", 2)
+        group = PurePosixPath(name.lstrip("/"))
+        for level in (group, *group.parents):
+            if not controllers:
+                yield root / "sys/fs/cgroup" / level / "memory.max"
+            elif "memory" in controllers.split(","):
+                yield root / "sys/fs/cgroup/memory" / level / "memory.limit_in_bytes"

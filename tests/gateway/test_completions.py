@@ -1,0 +1,206 @@
+"""`/v1/chat/completions` replaces the messages of a request, and nothing else."""
+
+import json
+import threading
+from collections.abc import Iterator
+
+import httpx
+import pytest
+
+from support.gateway.gateways import Gateway, error_of, running_gateway, user
+from support.gateway.model_server import KEY, Json, Model, end, running_model, text
+from support.nodes.processes import RunningNode
+
+TOOLS = [{"type": "function", "function": {"name": "read", "parameters": {"type": "object"}}}]
+PICTURE = (
+    "data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGA"
+    "WjR9awAAAABJRU5ErkJggg=="
+)
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Model]:
+    """It names no limit. Each test asks for its own model, since limits are learned by name."""
+    with running_model(lists_limit=False) as model:
+        yield model
+
+
+@pytest.fixture
+def plain(server: Model) -> Model:
+    server.limit, server.refusals = 1_000_000, 0
+    server.requests.clear()
+    server.plays.clear()
+    return server
+
+
+@pytest.fixture(scope="module")
+def alone(server: Model) -> Iterator[Gateway]:
+    """A gateway without a store, which passes on the caller's key."""
+    with running_gateway(None, server.url, key=KEY, upstream_key="") as gateway:
+        yield gateway
+
+
+def talk(turns: int, words: int = 40) -> list[Json]:
+    said = [
+        {"role": role, "content": f"{role} {turn}: " + "word " * words}
+        for turn in range(turns)
+        for role in ("user", "assistant")
+    ]
+    return [{"role": "system", "content": "Be brief."}, *said, user("And now?")]
+
+
+def run(steps: int, result: str = "a line of the file\n" * 20) -> list[Json]:
+    """What an agent sends: its rules and its task, and then calls with their results."""
+    messages = [{"role": "system", "content": "Work."}, user("AGENTS.md: use tabs"), user("Fix it")]
+    for step in range(steps):
+        function = {"name": "read", "arguments": f'{{"path":"{step}.py"}}'}
+        call = {"id": f"call_{step}", "type": "function", "function": function}
+        messages += [
+            {"role": "assistant", "content": None, "tool_calls": [call]},
+            {"role": "tool", "tool_call_id": call["id"], "content": result},
+        ]
+    return messages
+
+
+def test_a_request_that_fits_reaches_the_model_as_it_is(alone: Gateway, plain: Model):
+    messages = [user("Read it"), *run(2)[3:]]
+    messages[1]["tool_calls"][0]["extra_content"] = {"google": {"thought_signature": "c2ln"}}
+    body = {"model": "gemini-3-pro", "tools": TOOLS, "top_k": 3, "own": {"a": [1]}, "store": False}
+    messages[3]["tool_calls"][0]["extra_content"] = {"google": {"thought_signature": "b3du"}}
+    response = alone.chat(messages, **body)
+    assert plain.requests == [{"messages": messages, **body}]
+    assert response.json()["choices"][0]["message"]["content"].startswith("Re: a line")
+    assert "Contextstore-Omitted" not in response.headers
+
+
+def test_a_stream_comes_down_byte_for_byte_with_its_signs_of_life(alone: Gateway, plain: Model):
+    go_on, odd = threading.Event(), b'data: {"choices": [ ], "own":1}\r\n\r\n'
+    plain.plays.append([b": reading\n\n", go_on, odd, text("Hi"), end()])
+    body = {"model": "stream", "messages": [user("Hello")], "stream": True}
+    with alone.http.stream("POST", "/chat/completions", json=body) as response:
+        pieces = response.iter_raw()
+        assert next(pieces) == b": reading\n\n"
+        go_on.set()
+        rest = b"".join(pieces)
+    assert rest.startswith(odd) and rest.endswith(b"data: [DONE]\n\n")
+    assert response.headers["Content-Type"] == "text/event-stream"
+
+
+def test_a_refusal_comes_down_as_the_server_wrote_it(alone: Gateway, plain: Model):
+    refusal = {"object": "error", "message": "temperature must be below 2"}
+    plain.plays.extend([(400, refusal)] * 3)
+    for turns, calls in ((1, 1), (40, 3)):  # The long one is tried with less, in vain.
+        response = alone.chat(talk(turns), model="hot")
+        assert (response.status_code, response.json(), len(plain.requests)) == (400, refusal, calls)
+    alone.chat(talk(40), model="hot")
+    assert plain.requests[-1]["messages"] == talk(40), "nothing was learned"
+
+
+def test_without_a_limit_the_model_gets_everything(alone: Gateway, plain: Model):
+    plain.limit = 131_072
+    alone.chat(talk(140, 190), model="large", max_tokens=32_000).raise_for_status()
+    (sent,) = plain.requests
+    assert (sent["messages"], sent["max_tokens"]) == (talk(140, 190), 32_000)
+
+
+def test_a_ceiling_reserves_nothing_and_is_lowered_to_what_is_left(gateway: Gateway, model: Model):
+    gateway.chat(talk(12, 85), max_completion_tokens=32_000).raise_for_status()
+    (sent,) = model.requests
+    assert sent["messages"] == talk(12, 85), "more than half of the limit of 4,000"
+    assert 1_000 <= sent["max_completion_tokens"] < 1_500
+
+
+def test_an_agent_keeps_its_rules_and_its_task_and_the_cache(alone: Gateway, plain: Model):
+    plain.limit, plain.usages = 4_000, []
+    for steps in range(80):
+        response = alone.chat(run(steps), model="agent", tools=TOOLS).raise_for_status()
+        assert all(said in str(plain.said()) for said in ("AGENTS.md: use tabs", "Fix it"))
+    assert (len(plain.requests), plain.refusals) == (81, 1)
+    assert "evicted=" in response.headers["Contextstore-Omitted"]
+    cached = sum(each["prompt_tokens_details"]["cached_tokens"] for each in plain.usages)
+    assert cached > 0.75 * sum(each["prompt_tokens"] for each in plain.usages)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [(400, {"error": "prompt too long; exceeded max context length by 146 tokens"}), (413, "No.")],
+    ids=["known words", "unknown words"],
+)
+def test_any_refusal_gets_a_second_try_whose_size_is_learned(
+    alone: Gateway, plain: Model, refusal: tuple[int, Json]
+):
+    plain.plays.append(refusal)
+    for turns in (60, 61):
+        alone.chat(talk(turns), model=f"blind-{refusal[0]}").raise_for_status()
+    whole, second, later = (len(each["messages"]) for each in plain.requests)
+    assert whole == 122 and second < 0.6 * whole and later == second + 2
+
+
+def test_a_refusal_at_the_beginning_of_a_stream_counts_too(alone: Gateway, plain: Model):
+    error = {"error": {"message": "This model's maximum context length is 2000 tokens."}}
+    plain.plays.append([f"data: {json.dumps(error)}\n\n".encode()])
+    response = alone.chat(talk(60), model="late", stream=True)
+    assert "error" not in response.text and len(plain.requests[-1]["messages"]) < 60
+
+
+def test_a_limit_on_pictures_is_learned(plain: Model, node: RunningNode, keys: dict[str, str]):
+    def ask(front: str, count: int) -> httpx.Response:
+        part: Json = {"type": "input_image", "image_url": PICTURE}
+        if front == "chat":
+            part = {"type": "image_url", "image_url": {"url": PICTURE}}
+        history = [{"role": "user", "content": [part]}, {"role": "assistant", "content": "A dot."}]
+        history, name = (history * count)[:-1], f"eyes-{front}"
+        if front == "chat":
+            return gateway.chat(history, model=name)
+        return gateway.post(history, model=name, store=front == "stored")
+
+    with running_gateway(node.url, plain.url, key=keys["acme"]) as gateway:
+        for front in ("chat", "stored", "unstored"):
+            plain.requests.clear()
+            plain.plays.append(
+                (400, {"message": "At most 1 image(s) may be provided in a prompt."})
+            )
+            for count in (2, 3):
+                ask(front, count).raise_for_status()
+            assert [json.dumps(each).count(PICTURE) for each in plain.requests] == [2, 1, 1]
+            assert PICTURE in str(plain.said()[-1])
+
+
+@pytest.mark.slow
+def test_the_length_of_a_history_is_no_error(gateway: Gateway, model: Model):
+    messages = run(1_000, "a line of the file\n" * 420)
+    assert len(json.dumps(messages)) > 8_000_000
+    gateway.chat(messages, tools=TOOLS).raise_for_status()
+    assert all(said in str(model.said()) for said in ("Work.", "AGENTS.md", "Fix it"))
+    items = [{"role": "developer", "content": "Work."}, user("AGENTS.md"), user("Fix it")]
+    items += [{"role": role, "content": "word " * 850} for role in ("assistant", "user") * 1_000]
+    gateway.ask(items, store=False)
+    assert all(said in str(model.said()) for said in ("Work.", "AGENTS.md", "Fix it"))
+
+
+def test_a_request_that_the_library_cannot_read_goes_through(alone: Gateway, plain: Model):
+    messages = [{"role": "user", "content": 7}, user("Hello")]
+    response = alone.chat(messages, model="odd").raise_for_status()
+    assert plain.requests[-1]["messages"] == messages
+    assert response.headers["Contextstore-Not-Fitted"].startswith("messages[0]")
+    assert error_of(alone.chat([])) == (400, "invalid_value")
+
+
+def test_without_a_store_responses_are_only_fitted(alone: Gateway, plain: Model):
+    first = alone.ask("Hello")
+    assert first["store"] is False
+    for response in (
+        alone.post("More", previous_response_id=first["id"]),
+        alone.http.get(f"/responses/{first['id']}"),
+        alone.http.post("/conversations", json={}),
+    ):
+        assert response.status_code == 400 and "--url" in response.text
+
+
+@pytest.mark.slow
+def test_an_app_may_do_its_own_trimming(plain: Model):
+    plain.limit = 2_000
+    with running_gateway(None, plain.url, "--truncation", "disabled") as gateway:
+        response = gateway.chat(talk(60))
+    assert response.json()["error"]["type"] == "exceed_context_size_error"
+    assert [each["messages"] for each in plain.requests] == [talk(60)]

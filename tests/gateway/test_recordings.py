@@ -1,0 +1,166 @@
+"""Chats of apps that send their whole history are recorded, each once."""
+
+import re
+from pathlib import Path
+from uuid import uuid4
+
+import httpx
+import pytest
+
+from context_gateway.protocol.histories import answers_in, opening_count
+from contextstore import Store
+from support.gateway.gateways import Gateway, running_gateway, user
+from support.gateway.model_server import Json, Model, call, end, text
+from support.machine.ports import free_port
+from support.machine.waiting import wait_until
+from support.nodes.processes import RunningNode, running_node
+
+
+class App:
+    """Sends a history with a clock in its system prompt. Its chats have their own `session`."""
+
+    def __init__(self, gateway: Gateway, store: Store, **body: Json) -> None:
+        self.gateway, self.store, self.session = gateway, store, str(uuid4())
+        self.body: Json = {"prompt_cache_key": self.session, **body}
+
+    def say(self, history: list[Json], question: str, attached: str = "") -> list[Json]:
+        """The history after the answer, once the gateway has dealt with its recording."""
+        before, clock = recordings(self.gateway), {"role": "system", "content": str(uuid4())}
+        sent = [clock, *history, user(question + attached)]
+        response = self.gateway.chat(sent, **self.body).raise_for_status()
+        wait_until(lambda: recordings(self.gateway) > before, "the recording")
+        return [*history, user(question), response.json()["choices"][0]["message"]]
+
+    def chats(self, branch: str = "all") -> list[list[str]]:
+        """The texts of each context, without the system prompt."""
+        found = self.store.list(metadata={"session": self.session})
+        histories = [self.store.context(each.id).history(branch=branch) for each in found]
+        return sorted(
+            [each["parts"][0].get("text", "call") for each in messages if each["role"] != "system"]
+            for messages in histories
+        )
+
+
+def recordings(gateway: Gateway, outcome: str = r"\w+") -> float:
+    page = httpx.get(gateway.url.replace("/v1", "/metrics"), trust_env=False).text
+    return sum(map(float, re.findall(rf'recordings_total{{outcome="{outcome}"}} (\S+)', page)))
+
+
+def test_a_chat_is_one_context_whatever_the_app_rewrites(gateway: Gateway, store: Store):
+    app, history = App(gateway, store), []
+    for question in ("One", "Two", "Three", "Four"):
+        history = app.say(history, question, attached=" + file" * (question == "Three"))
+        app.say([], f"Write a title for {question}")
+    (chat,) = app.chats()
+    assert chat[::2] == ["One", "Two", "Three + file", "Four"] and chat[-1] == "Re: Four"
+    (info,) = store.list(metadata={"session": app.session})
+    assert info.id.startswith("chat_") and info.usage["chat"]["output_tokens"] == 15
+
+
+def test_two_users_with_the_same_greeting_are_two_chats(gateway: Gateway, store: Store):
+    app = App(gateway, store)
+    for question in ("I am Ana", "I am Bo"):
+        app.say(app.say([], "Hello"), question)
+    assert [chat[2] for chat in app.chats()] == ["I am Ana", "I am Bo"]
+
+
+def test_named_users_stay_apart_even_if_all_answers_are_equal(gateway: Gateway, store: Store):
+    app = App(gateway, store)
+    for name in ("ana", "bo"):
+        app.body["user"] = f"{name}-{app.session}"
+        app.say(app.say([], "Hello"), "Again")
+    assert store.erase(metadata={"user": app.body["user"]}).contexts == 1
+    assert len(app.chats()) == 1
+
+
+def test_an_edit_and_another_try_are_branches(gateway: Gateway, store: Store, model: Model):
+    app = App(gateway, store)
+    two = app.say(app.say([], "One"), "Two")
+    app.say(two, "Three")
+    model.plays.append([text("Otherwise"), end()])
+    app.say(two, "Three")
+    app.say(app.say(two, "Edited"), "Four")
+    assert app.chats() == [
+        [
+            *("One", "Re: One", "Two", "Re: Two", "Three", "Re: Three", "Otherwise"),
+            *("Edited", "Re: Edited", "Four", "Re: Four"),
+        ]
+    ]
+    assert app.chats("active")[0][4:] == ["Edited", "Re: Edited", "Four", "Re: Four"]
+
+
+def test_a_streamed_call_is_recognized_by_its_id(gateway: Gateway, store: Store, model: Model):
+    app, history = App(gateway, store), [user("Go")]
+    for step in range(3):
+        model.plays.append([call("read", '{"n": '), call(None, f"{step}}}"), end("tool_calls")])
+        before = recordings(gateway)
+        gateway.chat(history, stream=True, **app.body).raise_for_status()
+        wait_until(lambda before=before: recordings(gateway) > before, "the recording")
+        made = {"id": "id0", "function": {"name": "read", "arguments": f'{{"n":{step}}}'}}
+        history += [{"role": "assistant", "tool_calls": [made]}]
+        history += [{"role": "tool", "tool_call_id": "id0", "content": "text"}]
+    assert app.chats() == [["Go", *["call"] * 5]]
+
+
+@pytest.mark.slow
+def test_gateways_may_take_turns_also_in_a_chat_that_is_older_than_they_are(
+    gateway: Gateway, store: Store, model: Model, node: RunningNode, keys: dict[str, str]
+):
+    app = App(gateway, store)
+    history = [
+        {"role": role, "content": f"{at}"} for at in range(18) for role in ("user", "assistant")
+    ]
+    with running_gateway(node.url, model.url, key=keys["acme"]) as other:
+        for turn in range(12):
+            app.gateway = (gateway, other)[turn % 2]
+            history = app.say(history, f"Turn {turn}")
+    assert app.chats() == [[each["content"] for each in history]]
+
+
+@pytest.mark.slow
+def test_a_store_that_is_down_fails_no_answer_and_gets_the_turns_later(
+    tmp_path: Path, model: Model
+):
+    port = str(free_port())
+    with running_gateway(f"http://127.0.0.1:{port}", model.url) as gateway:
+        with (
+            running_node(tmp_path, "--shards", "1", "--port", port) as node,
+            Store(node.url) as store,
+        ):
+            app = App(gateway, store)
+            history = app.say(app.say([], "One"), "Two")
+        answer = gateway.chat([*history, user("Three")], **app.body).raise_for_status().json()
+        history += [user("Three"), answer["choices"][0]["message"]]
+        with (
+            running_node(tmp_path, "--shards", "1", "--port", port) as node,
+            Store(node.url) as store,
+        ):
+            app.store = store
+            history = app.say(history, "Four")
+            wait_until(lambda: app.chats() == [[each["content"] for each in history]], "all turns")
+
+
+@pytest.mark.slow
+def test_the_operator_may_record_responses_with_store_false(
+    store: Store, model: Model, node: RunningNode, keys: dict[str, str]
+):
+    with running_gateway(node.url, model.url, "--record-all", key=keys["acme"]) as gateway:
+        app, history = App(gateway, store), list[Json]()
+        for question in ("One", "Two", "Three"):
+            history += [user(question)]
+            history += gateway.ask(history, store=False, **app.body)["output"]
+        wait_until(lambda: recordings(gateway, "ok") == 2, "the recordings")
+    assert app.chats() == [["One", "Re: One", "Two", "Re: Two", "Three", "Re: Three"]]
+
+
+def test_the_opening_ends_with_the_first_question_or_with_acknowledged_context():
+    system, answer = {"role": "system", "content": "Work."}, {"role": "assistant", "content": "Ok."}
+    assert opening_count([system, user("Hi"), answer, user("More")]) == 1
+    assert opening_count([system, system, user("AGENTS.md"), user("Task"), answer]) == 2
+    assert opening_count([user("Example"), answer, user("file " * 99), answer, user("Task")]) == 4
+
+
+def test_an_answer_is_the_same_without_its_thoughts():
+    given = [user("?"), {"role": "assistant", "content": "<think>Hm.</think>\nYes "}]
+    returned = [{"role": "assistant", "content": [{"type": "text", "text": "Yes"}]}]
+    assert answers_in(given).ids == answers_in(returned).ids
