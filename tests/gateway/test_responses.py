@@ -256,7 +256,10 @@ def test_custom_and_namespaced_tools_are_functions_for_the_model(gateway: Gatewa
     calls = [call("patch", '{"input":'), call("weather", "{}", 1), call(None, '"+x"}')]
     model.plays.append([chunk({"reasoning": "Hm"}), text("Wait"), *calls, end("tool_calls")])
     first = gateway.ask("Go", tools=tools, tool_choice="required")
-    assert [tool["function"]["name"] for tool in model.requests[0]["tools"]] == ["patch", "weather"]
+    assert [tool["function"]["name"] for tool in model.requests[0]["tools"]] == [
+        "patch",
+        "sky__weather",
+    ]
     thought, _, patch, weather = first["output"]
     assert thought["summary"][0]["text"] == "Hm"
     assert (patch["type"], patch["input"], weather["namespace"]) == (

@@ -88,7 +88,7 @@ def output_digest(item: Json) -> str:
         given = msgspec.json.decode(given or "{}")
     except (msgspec.DecodeError, RecursionError):
         pass  # A client can only send such arguments back as they were.
-    return digest_text(_canonical([item["name"], given]))
+    return digest_text(_canonical([item.get("namespace"), item.get("name"), given]))
 
 
 def content_text(content: str | list[Json]) -> str:

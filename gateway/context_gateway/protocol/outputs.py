@@ -15,7 +15,7 @@ import msgspec
 from context_gateway.protocol.chunks import Call, Choice, Chunk, Delta, Function, Usage
 from context_gateway.protocol.errors import Json, upstream_failed
 from context_gateway.protocol.ids import Group
-from context_gateway.protocol.tools import Tools
+from context_gateway.protocol.tools import Tools, tools_named
 
 INCOMPLETE = {"length": "max_output_tokens", "content_filter": "content_filter"}
 """By the model's reason to end, the reason of an incomplete response."""
@@ -142,7 +142,8 @@ class Output:
     def _open_call(self, upstream_id: str | None, name: str | None) -> tuple[_Open, Json]:
         if not name:
             raise upstream_failed("The model called a tool without a name. Send the request again.")
-        tool, given = self._tools.get(name), upstream_id or ""
+        found, given = tools_named(self._tools, name), upstream_id or ""
+        tool = self._tools[found[0]] if len(found) == 1 else None
         item: Json = {"type": "function_call", "arguments": ""}
         if tool is not None and tool.is_custom:
             item = {"type": "custom_tool_call", "input": ""}

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
+from context_windows.formats.acceptance import qualified_name
 
 _CUSTOM_PARAMETERS = {
     "type": "object",
@@ -50,7 +51,9 @@ def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
         raise unsupported(what, "Define a function, and run it in your app.", param)
     if not isinstance(name := tool.get("name"), str) or not name:
         raise invalid(f"{param} needs a name. It is not nested in `function` here.", param)
-    called = f"{namespace}__{name}" if name in tools and namespace else name
+    called = qualified_name(namespace, name)  # The library names the calls of a window so.
+    if (other := tools.get(called)) and other.name != name:
+        raise invalid(f"Two tools would have the name {called} for the model. Rename one.", param)
     function = {"name": called, "description": tool.get("description") or ""}
     if kind == "custom":
         grammar = tool["format"].get("definition") if isinstance(tool.get("format"), dict) else None
@@ -69,10 +72,25 @@ def parse_choice(choice: str | Json, tools: Tools) -> tuple[str | Json, Tools]:
     if isinstance(choice, str):
         return choice, tools
     if choice.get("type") == "allowed_tools" and isinstance(choice.get("tools"), list):
-        names = [each.get("name") for each in choice["tools"] if isinstance(each, dict)]
-        allowed = {called: tool for called, tool in tools.items() if tool.name in names}
+        names = {_chosen(tools, each) for each in choice["tools"] if isinstance(each, dict)}
+        allowed = {called: tool for called, tool in tools.items() if called in names}
         return "required" if choice.get("mode") == "required" else "auto", allowed
-    for called, tool in tools.items():
-        if tool.name == choice.get("name"):
-            return {"type": "function", "function": {"name": called}}, tools
+    if called := _chosen(tools, choice):
+        return {"type": "function", "function": {"name": called}}, tools
     raise invalid("tool_choice must name one of the request's tools.", "tool_choice")
+
+
+def _chosen(tools: Tools, choice: Json) -> str | None:
+    name, namespace = str(choice.get("name")), choice.get("namespace")
+    if namespace:
+        return called if (called := qualified_name(namespace, name)) in tools else None
+    if len(found := tools_named(tools, name)) > 1:
+        text = f"Several tools have the name {name[:100]!r}. Add the namespace to tool_choice."
+        raise invalid(text, "tool_choice")
+    return found[0] if found else None
+
+
+def tools_named(tools: Tools, name: str) -> list[str]:
+    """The keys of the tools that a name may stand for. Prompts name a tool without its namespace,
+    so models do too."""
+    return [name] if name in tools else [key for key, tool in tools.items() if tool.name == name]

@@ -36,6 +36,9 @@ ANY_ID, UNIQUE_ID, NINE_CHARACTERS, OWN_ID, DOTTED_ID, SHORT_ID = range(6)
 `-`; the same, of nine letters and digits; as the model wrote it, because it reads it; unique in
 the request, also with `.` and `:`; as `UNIQUE_ID`, within the length that OpenAI's chat takes."""
 
+DEFAULT_NAMESPACE = "functions"
+"""That of OpenAI's tools without one. Codex names it."""
+
 CACHE_MARKS_MAX = 4
 """Anthropic refuses a request with more `cache_control`, and Bedrock one with more cache points."""
 
@@ -217,6 +220,18 @@ _FITS = {
 def tool_name(name: str) -> str:
     """A tool's name as all providers accept it: 1 to 64 letters, digits, `_` and `-`."""
     return _clean(name[:64])
+
+
+def qualified_name(namespace: object, name: str) -> str:
+    """The `tool_name` of a tool of OpenAI's responses, where there are no namespaces. If
+    `namespace__name` is no such name, it ends with a hash, so that two tools stay apart."""
+    if not isinstance(namespace, str) or namespace in ("", DEFAULT_NAMESPACE):
+        return tool_name(name)
+    whole = f"{namespace}__{name}"
+    if tool_name(whole) == whole:
+        return whole
+    digest = blake2b(whole.encode(), digest_size=4).hexdigest()
+    return f"{tool_name(whole[-55:])}_{digest}"
 
 
 @lru_cache(maxsize=1024)

@@ -11,7 +11,14 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from context_windows.formats import acceptance
-from context_windows.formats.acceptance import ANY_ID, OWN_ID, ModelRules, request_id, tool_name
+from context_windows.formats.acceptance import (
+    ANY_ID,
+    OWN_ID,
+    ModelRules,
+    qualified_name,
+    request_id,
+    tool_name,
+)
 from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.registry import sent_original
 from context_windows.formats.templates import for_template
@@ -25,6 +32,7 @@ from context_windows.formats.turns import (
     LastTurn,
     Seam,
     Turn,
+    unknown_members,
 )
 from context_windows.messages.cuts import CUT_TEXT
 from context_windows.messages.outputs import contents
@@ -251,9 +259,18 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
         target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
     ):
         omitted.add_lost_members(message, pieces, target.format)
+    if original is None and pieces and source_format(message) == "openai-responses":
+        _name_tool(pieces[0], omitted)
     if role not in _ROLES:
         omitted.add_message(message, "role_changed", "sent as a user's message")
     return pieces
+
+
+def _name_tool(piece: Piece, omitted: Omissions) -> None:
+    """Give the call of a Responses item the name that its tool has in other formats."""
+    if piece.kind == CALL and (namespace := unknown_members(piece.message).get("namespace")):
+        piece.name = qualified_name(namespace, piece.name)
+        omitted.add_message(piece.message, "renamed", "tool renamed", piece.position)
 
 
 def _read_program(piece: Piece) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from context_windows.formats.acceptance import tool_name
+from context_windows.formats.acceptance import qualified_name, tool_name
 from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.turns import SYSTEM, Arrangement
 from context_windows.messages.parts import TEXT
@@ -224,7 +224,8 @@ def app_names(tools: list[Json] | dict[str, Json], format: str) -> dict[str, str
     names = {f.name: f.name for tool in read if shape in tool.formats for f in tool.functions}
     for tool in read:
         for function in tool.functions:
-            names.setdefault(tool_name(function.name), function.name)
+            if _sent_name(function) == tool_name(function.name):  # A namespace stays in the name.
+                names.setdefault(tool_name(function.name), function.name)
     return {sent: given for sent, given in names.items() if sent != given}
 
 
@@ -369,7 +370,7 @@ def _converted(
     function: Function, tool: Tool, shape: str, names: set[str], losses: list[Reason]
 ) -> Json | None:
     """A function in another shape. Adds its name to those that are taken, and what it loses."""
-    name = tool_name(function.name)  # as in the calls of the window
+    name = _sent_name(function)
     if name in names:
         losses.append(
             Reason("tool_dropped", f"{function.name} would have the name of another tool")
@@ -386,6 +387,11 @@ def _converted(
         why = f"{function.name} loses {', '.join(lost)} in this format"
         losses.append(Reason("field_dropped", why))
     return _WRITERS[shape](msgspec.structs.replace(function, name=name, others=kept))
+
+
+def _sent_name(function: Function) -> str:
+    """As in the calls of the window."""
+    return qualified_name(function.others.get("namespace"), function.name)
 
 
 def _members(function: Function, schema_key: str) -> Json:

@@ -1,0 +1,56 @@
+"""A tool in a namespace has one name for the model, in its definition and in its calls."""
+
+import pytest
+
+from context_windows import fit
+from support.gateway.gateways import Gateway, user
+from support.gateway.model_server import Json, Model, call, end
+
+QUERY = {"type": "function", "name": "query", "parameters": {"type": "object"}}
+
+
+def servers(*names: str) -> list[Json]:
+    return [{"type": "namespace", "name": name, "tools": [QUERY]} for name in names]
+
+
+def offered(request: Json) -> list[str]:
+    return [tool["function"]["name"] for tool in request["tools"]]
+
+
+@pytest.mark.parametrize("store", [True, False])
+@pytest.mark.parametrize("prefix", ["", "a long.name" * 9])
+def test_the_model_reads_the_call_that_it_made(
+    gateway: Gateway, model: Model, store: bool, prefix: str
+):
+    tools = servers(f"production{prefix}", f"staging{prefix}")
+    gateway.ask("Hi", tools=tools, store=False)
+    production, staging = offered(model.requests[-1])
+    assert production != staging and len(staging) <= 64 and (prefix or staging == "staging__query")
+    model.plays.append([call(staging, "{}"), end("tool_calls")])
+    [made] = gateway.ask([user("Go")], tools=tools, store=store)["output"]
+    assert (made["namespace"], made["name"]) == (f"staging{prefix}", "query")
+    done = {"type": "function_call_output", "call_id": made["call_id"], "output": "ok"}
+    gateway.ask([user("Go"), made, done], tools=tools, store=store)
+    assert model.requests[-1]["messages"][1]["tool_calls"][0]["function"]["name"] == staging
+
+
+def test_a_choice_names_one_tool(gateway: Gateway, model: Model):
+    tools, bare = servers("production", "staging"), {"type": "function", "name": "query"}
+    staging = {**bare, "namespace": "staging"}
+    gateway.ask("Go", tools=tools, tool_choice=staging)
+    assert model.requests[-1]["tool_choice"]["function"] == {"name": "staging__query"}
+    gateway.ask("Go", tools=tools, tool_choice={"type": "allowed_tools", "tools": [staging]})
+    assert offered(model.requests[-1]) == ["staging__query"]
+    assert "Add the namespace" in gateway.post("Go", tools=tools, tool_choice=bare).text
+    assert (
+        "Rename one" in gateway.post("Go", tools=[*tools, {**QUERY, "name": "staging__query"}]).text
+    )
+
+
+def test_the_library_has_the_same_names():
+    made = {"type": "function_call", "call_id": "a", "name": "query", "namespace": "staging"}
+    done = {"type": "function_call_output", "call_id": "a", "output": "ok"}
+    items, tools = [user("Go"), {**made, "arguments": "{}"}, done], servers("production", "staging")
+    window = fit(items, model="gpt-5.5", tools=tools, format="openai")
+    assert offered({**window}) == ["production__query", "staging__query"]
+    assert window.messages[1]["tool_calls"][0]["function"]["name"] == "staging__query"
