@@ -23,11 +23,10 @@ from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
 from context_gateway.limits import Asker, Prompt, Room
-from context_gateway.protocol.chunks import Chunk
 from context_gateway.protocol.errors import Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import CALLS, output_digest, without_logprobs
-from context_gateway.protocol.outputs import INCOMPLETE, Output
+from context_gateway.protocol.outputs import Output
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
 from context_windows import FittedWindow
@@ -161,7 +160,7 @@ class Turn:
         given |= {"model": request.model, "budget": self._budget(self._room)}
         return await self._services.fitter.fit(items, request.size_bytes, self._named, **given)
 
-    def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Chunk], None]:
+    def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
         call = partial(self._services.upstream.complete, self._asker.api_key)
         if self._request.truncation == "disabled":
             return call(prompt.body)
@@ -217,7 +216,7 @@ class Turn:
         if usage:
             self._services.metrics.count_tokens(read_counts(usage))
         ending: Json = {"status": "completed", "completed_at": int(time.time())}
-        if reason := INCOMPLETE.get(output.finish_reason or ""):
+        if reason := output.incomplete_reason:
             ending = {"status": "incomplete", "incomplete_details": {"reason": reason}}
         return {**self.response, **ending, "usage": usage}
 

@@ -11,7 +11,7 @@ import aiohttp
 import msgspec
 
 from context_gateway.metrics import Metrics
-from context_gateway.protocol.chunks import Chunk
+from context_gateway.protocol.answers import first_choice
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply, upstream_failed
 from context_gateway.protocol.refusals import as_overflow, error_text, listed_limit
 from context_gateway.settings import Settings
@@ -30,7 +30,7 @@ _HOP_HEADERS = frozenset(
 )
 """They belong to one connection (RFC 9110 §7.6.1), or are credentials, and are not passed on."""
 
-_decode_chunk = msgspec.json.Decoder(Chunk).decode
+_decode_chunk = msgspec.json.Decoder(Json).decode
 
 
 class _Models(msgspec.Struct):
@@ -104,7 +104,7 @@ class Upstream:
         refused, until_s = self._refused_limits.get(model, (0, 0.0))
         return refused if time.monotonic() < until_s else listed_limit(self._models, model)
 
-    async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Chunk], None]:
+    async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Json], None]:
         """The chunks of an answer, as many at once as have arrived. Closing the generator cancels
         the call. Raises `Overflow` and other `ApiError`."""
         streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
@@ -117,9 +117,7 @@ class Upstream:
                         raise await self._refusal(response)
                     has_ended = False
                     async for chunks in self._chunks(response):
-                        has_ended |= any(
-                            one.finish_reason for c in chunks for one in c.choices or ()
-                        )
+                        has_ended |= any(first_choice(each).get("finish_reason") for each in chunks)
                         yield chunks
                     outcome = "ok" if has_ended else "failed"
         except ApiError as error:
@@ -184,7 +182,7 @@ class Upstream:
         elif model in self._refused_limits or len(self._refused_limits) < REFUSED_LIMITS_MAX:
             self._refused_limits[model] = limit, time.monotonic() + REFUSED_LIMIT_S
 
-    async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Chunk]]:
+    async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Json]]:
         if response.content_type != "text/event-stream":
             raise upstream_failed("The model's server sent no stream. Check the URL of --upstream.")
         rest = bytearray()
@@ -198,8 +196,8 @@ class Upstream:
             texts = [bytes(line[5:].strip()) for line in lines if line.startswith(b"data:")]
             chunks = [_decode_chunk(text) for text in texts if text not in (b"", b"[DONE]")]
             for chunk in chunks:
-                if chunk.error:
-                    raise self._error(502, {"error": chunk.error})
+                if chunk.get("error"):
+                    raise self._error(502, {"error": chunk["error"]})
             if chunks:
                 yield chunks
 

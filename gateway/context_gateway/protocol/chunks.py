@@ -1,40 +1,8 @@
-"""What a server of Chat Completions sends: the chunks of a stream."""
-
-from typing import Any
+"""The usage that a server of Chat Completions reports."""
 
 import msgspec
 
 from context_gateway.protocol.errors import Json
-
-
-class Function(msgspec.Struct):
-    name: str | None = None
-    arguments: str | Json | None = None
-
-
-class Call(msgspec.Struct):
-    index: int | None = None
-    id: str | None = None
-    function: Function | None = None
-
-
-class Delta(msgspec.Struct):
-    content: str | None = None
-    refusal: str | None = None
-    reasoning_content: str | None = None
-    reasoning: str | None = None
-    """Ollama's name."""
-    tool_calls: list[Call] | None = None
-
-
-class Logprobs(msgspec.Struct):
-    content: list[Json] | None = None
-
-
-class Choice(msgspec.Struct):
-    delta: Delta | None = None
-    logprobs: Logprobs | None = None
-    finish_reason: str | None = None
 
 
 class Details(msgspec.Struct):
@@ -61,7 +29,8 @@ class Usage(msgspec.Struct):
         }
 
 
-class Chunk(msgspec.Struct):
-    choices: list[Choice] | None = None
-    usage: Usage | None = None
-    error: Any = None
+def read_usage(given: Json | None) -> Usage | None:
+    try:
+        return msgspec.convert(given, Usage)
+    except msgspec.ValidationError:
+        return None

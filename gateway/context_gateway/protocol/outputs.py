@@ -8,21 +8,32 @@
 Invariant: a call is only done in `finish`, because clients run a call as soon as it is done.
 """
 
+import re
 from dataclasses import dataclass, field
 
 import msgspec
 
-from context_gateway.protocol.chunks import Call, Choice, Chunk, Delta, Function, Usage
+from context_gateway.protocol.answers import Answer, Call, first_choice, plain_delta
+from context_gateway.protocol.chunks import Usage, read_usage
 from context_gateway.protocol.errors import Json, upstream_failed
 from context_gateway.protocol.ids import Group
-from context_gateway.protocol.tools import Tools, tools_named
+from context_gateway.protocol.tools import Tool, Tools, tools_named
+from context_windows.messages.shapes import object_or_empty, string_or_empty
 
-INCOMPLETE = {"length": "max_output_tokens", "content_filter": "content_filter"}
-"""By the model's reason to end, the reason of an incomplete response."""
-FAILED = ("error", "abort")
+CUT, FILTERED = "max_output_tokens", "content_filter"
+ENDINGS: dict[str, str | None] = {
+    **dict.fromkeys(("stop", "tool_calls", "function_call", "eos", "eos_token", "stop_sequence")),
+    **dict.fromkeys(("end_turn", "tool_use")),
+    **dict.fromkeys(("length", "max_tokens", "model_length", "model_context_window_exceeded"), CUT),
+    **dict.fromkeys(("content_filter", "sensitive", "safety", "recitation", "refusal"), FILTERED),
+}
+"""By the model's `finish_reason`, why its response is incomplete. Any other is a failure. Besides
+OpenAI's, they are those of TGI, Together, Mistral and Z.ai, and of proxies to Claude and Gemini."""
 
 OWN_CALL_ID_CHARS_MAX = 64
 """A longer id of a call carries a signature, which the model wants back."""
+
+_JSON_STRING = re.compile(r'(?s)"(?:[^"\\]++|\\.)*+"?')
 
 _TEXT_EVENTS = {
     "output_text": ("response.content_part", "response.output_text", "text"),
@@ -42,7 +53,6 @@ class _Open:
     """The members of an event that name the item."""
     pieces: list[str] = field(default_factory=list)
     logprobs: list[Json] = field(default_factory=list)
-    upstream_id: str | None = None
 
 
 class Output:
@@ -51,41 +61,73 @@ class Output:
     def __init__(self, group: Group, tools: Tools) -> None:
         self.items: list[Json] = []
         self.usage: Usage | None = None
-        self.finish_reason: str | None = None
+        self.incomplete_reason: str | None = None
+        """This and `usage` are set by `finish`."""
         self._group = group
         self._tools = tools
+        self._answer = Answer()
         self._text: _Open | None = None
-        self._calls: list[_Open] = []
-        self._call_at: dict[int | None, _Open] = {}
+        self._calls: dict[int, _Open] = {}
+        """By their positions in `Answer.calls`."""
 
-    def feed(self, chunk: Chunk) -> list[Json]:
-        """Raises `ApiError` for a chunk that no model may send."""
-        self.usage = chunk.usage or self.usage
-        choice = chunk.choices[0] if chunk.choices else Choice()
-        self.finish_reason = choice.finish_reason or self.finish_reason
-        delta, events = choice.delta or Delta(), list[Json]()
-        if thought := delta.reasoning_content or delta.reasoning:
+    def feed(self, chunk: Json) -> list[Json]:
+        self._answer.feed(chunk)
+        choice, events = first_choice(chunk), list[Json]()
+        delta = plain_delta(choice)
+        if thought := string_or_empty(delta.get("reasoning_content") or delta.get("reasoning")):
             events += self._add_text("summary_text", thought, [])
-        if delta.content:
-            logprobs = choice.logprobs.content if choice.logprobs else None
-            events += self._add_text("output_text", delta.content, logprobs or [])
-        if delta.refusal:
-            events += self._add_text("refusal", delta.refusal, [])
-        for call in delta.tool_calls or ():
-            events += self._add_to_call(call)
+        if delta["content"]:
+            logprobs = object_or_empty(choice.get("logprobs")).get("content")
+            logprobs = logprobs if isinstance(logprobs, list) else []
+            events += self._add_text("output_text", delta["content"], logprobs)
+        if refusal := string_or_empty(delta.get("refusal")):
+            events += self._add_text("refusal", refusal, [])
+        calls = self._answer.calls if delta.get("tool_calls") else []
+        for at, call in enumerate(calls):
+            if call.name and (call.arguments or call is not calls[-1]):  # Else the name may grow.
+                events += self._add_to_call(at, call)
         return events
 
     def finish(self) -> list[Json]:
         """Close all items. Raises `ApiError` if the model has not ended its answer."""
-        if self.finish_reason is None or self.finish_reason in FAILED:
+        calls, ending = self._answer.calls, (self._answer.finish_reason or "").lower()
+        if ending not in ENDINGS:
+            named = f" with the reason {ending[:50]!r}" if ending else ""
             raise upstream_failed(
-                "The model's server broke off its answer. Send the request again."
+                f"The model's server broke off its answer{named}. Send the request again."
             )
-        status = "incomplete" if self.finish_reason in INCOMPLETE else "completed"
-        events = self._close_text(status)
-        for call in self._calls:
-            events += _close_call(call, status)
+        self.usage = read_usage(self._answer.usage)
+        self.incomplete_reason = ENDINGS[ending] or (CUT if any(map(self._is_cut, calls)) else None)
+        status, events = "incomplete" if self.incomplete_reason else "completed", list[Json]()
+        for at, call in enumerate(calls):
+            if call.name:
+                events += self._add_to_call(at, call)
+            elif not self.incomplete_reason:
+                raise upstream_failed("The model called a tool without a name. Retry.")
+        events += self._close_text(status)
+        for at, opened in self._calls.items():
+            opened.item |= self._names(calls[at])
+            events += _close_call(opened, status)
         return events
+
+    def _is_cut(self, call: Call) -> bool:
+        """vLLM ends with `tool_calls` also if the tokens ran out inside a call. Other faults in the
+        arguments are left to the app, which tells the model."""
+        if text := "".join(call.arguments).strip():
+            bare = _JSON_STRING.sub("", text)
+            return text.startswith("{") and bare.count("{") > bare.count("}")
+        tool = self._tool(call)
+        schema = tool.definition["function"]["parameters"] if tool else None
+        return bool(object_or_empty(schema).get("required"))
+
+    def _tool(self, call: Call) -> Tool | None:
+        found = tools_named(self._tools, call.name)
+        return self._tools[found[0]] if len(found) == 1 else None
+
+    def _names(self, call: Call) -> Json:
+        tool = self._tool(call)
+        namespace = {"namespace": tool.namespace} if tool and tool.namespace else {}
+        return {"name": tool.name if tool else call.name, **namespace}
 
     def _open(self, kind: str, item: Json) -> tuple[_Open, Json]:
         position = len(self.items)
@@ -124,39 +166,33 @@ class Output:
             _done(text),
         ]
 
-    def _add_to_call(self, delta: Call) -> list[Json]:
-        function, call, events = delta.function or Function(), self._call_at.get(delta.index), []
-        # Some servers give all calls the index 0, and some repeat the id in each chunk.
-        if call is None or (function.name and delta.id and delta.id != call.upstream_id):
+    def _add_to_call(self, at: int, call: Call) -> list[Json]:
+        events = []
+        if (opened := self._calls.get(at)) is None:
             events = self._close_text("completed")
-            call, added = self._open_call(delta.id, function.name)
-            self._call_at[delta.index] = call
+            opened, added = self._open_call(at, call)
+            self._calls[at] = opened
             events.append(added)
-        text = function.arguments or ""
-        call.pieces.append(text if isinstance(text, str) else msgspec.json.encode(text).decode())
-        if text and call.kind == "function_call":
-            event = {"type": "response.function_call_arguments.delta", "delta": call.pieces[-1]}
-            events.append(event | call.place)
+        pieces = call.arguments[len(opened.pieces) :]
+        opened.pieces += pieces
+        if pieces and opened.kind == "function_call":
+            event = {"type": "response.function_call_arguments.delta", "delta": "".join(pieces)}
+            events.append(event | opened.place)
         return events
 
-    def _open_call(self, upstream_id: str | None, name: str | None) -> tuple[_Open, Json]:
-        if not name:
-            raise upstream_failed("The model called a tool without a name. Send the request again.")
-        found, given = tools_named(self._tools, name), upstream_id or ""
-        tool = self._tools[found[0]] if len(found) == 1 else None
-        item: Json = {"type": "function_call", "arguments": ""}
-        if tool is not None and tool.is_custom:
-            item = {"type": "custom_tool_call", "input": ""}
+    def _open_call(self, at: int, call: Call) -> tuple[_Open, Json]:
+        item: Json = {"type": "function_call", "arguments": "", **self._names(call)}
+        if (tool := self._tool(call)) and tool.is_custom:
+            item = {"type": "custom_tool_call", "input": "", **self._names(call)}
+        item |= {"call_id": self._call_id(at, call), "status": "in_progress"}
+        return self._open(item["type"], item)
+
+    def _call_id(self, at: int, call: Call) -> str:
+        if at in self._calls:
+            return str(self._calls[at].item["call_id"])
         # Kimi's models read their ids, such as `functions.weather:0`.
-        is_needed = ":" in given or len(given) > OWN_CALL_ID_CHARS_MAX
-        item["call_id"] = given if is_needed else self._group.item_id("call", len(self.items))
-        item |= {"name": tool.name if tool else name, "status": "in_progress"}
-        if tool is not None and tool.namespace:
-            item["namespace"] = tool.namespace
-        call, added = self._open(item["type"], item)
-        call.upstream_id = upstream_id
-        self._calls.append(call)
-        return call, added
+        is_needed = ":" in call.id or len(call.id) > OWN_CALL_ID_CHARS_MAX
+        return call.id if is_needed else self._group.item_id("call", at)
 
 
 def _part(text: _Open) -> Json:
