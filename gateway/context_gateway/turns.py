@@ -25,7 +25,7 @@ from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, re
 from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.errors import Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
-from context_gateway.protocol.items import CALLS, output_digest, without_logprobs
+from context_gateway.protocol.items import CALLS, envelopes_first, output_digest, without_logprobs
 from context_gateway.protocol.outputs import Output
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
@@ -78,7 +78,7 @@ class Turn:
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
                 group = Group(chain_id, place.digest, random_text())
-                output, events = Output(group, request.tools), self._begin(group)
+                output, events = Output(group, request.tools, request.model), self._begin(group)
                 async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
@@ -234,7 +234,8 @@ class Turn:
             sent_items=len(self._request.items),
             waits_for_results=any(item["type"] in CALLS for item in output.items),
         )
-        await writes.commit(chain, opened, [*map(without_logprobs, output.items)], record)
+        items = envelopes_first([*map(without_logprobs, output.items)])
+        await writes.commit(chain, opened, items, record)
 
     def _record(self, output: Output, ended: Json) -> None:
         """Record a history with `store: false`, if the operator wants that."""
@@ -245,7 +246,7 @@ class Turn:
             and not (self._stored or request.names_stored)
         ):
             chat = Chat(
-                [*request.items, *map(without_logprobs, output.items)],
+                envelopes_first([*request.items, *map(without_logprobs, output.items)]),
                 FORMAT,
                 usage and {**usage, "model": request.model},
                 self._names,

@@ -95,7 +95,7 @@ OBJECTS = st.dictionaries(NAMES, VALUES, max_size=3)
 @pytest.mark.slow
 @given(st.lists(OBJECTS | OBJECTS.map(lambda each: {"tool_calls": [each]}), max_size=4))
 def test_no_shape_of_a_chunk_is_a_crash(deltas: list[Json]):
-    answer, output = Answer(), Output(Group(new_chain(), "", ""), {})
+    answer, output = Answer(), Output(Group(new_chain(), "", ""), {}, "chat")
     for each in [*map(chunk, deltas), *[{"choices": one, "usage": one} for one in deltas], end()]:
         answer.feed(each)
         output.feed(each)

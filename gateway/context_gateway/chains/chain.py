@@ -155,7 +155,8 @@ class Chain:
         """The items of a response that are not erased."""
         count = len(stored.record.outputs)
         found = await self.items(stored.seq - 1 - count, stored.seq - 1, stored.seq, count)
-        return [item for _, item in found.items]
+        by_id = {item["id"]: item for _, item in found.items}  # An envelope may have moved.
+        return [by_id[name] for name in stored.record.outputs if name in by_id]
 
 
 def stored_response(message: Json | None) -> Stored | None:

@@ -24,6 +24,7 @@ from context_gateway.protocol.items import (
     COMPACTION,
     REFERENCE,
     RESULTS,
+    envelopes_first,
     output_digest,
     prefix_digests,
 )
@@ -88,7 +89,8 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
 
 async def resolved(tenant: Tenant, items: Sequence[Json]) -> list[Json]:
     """The items with the stored ones in place of references. Raises `ApiError`."""
-    return [await _resolved(tenant, item) for item in items if item["type"] != COMPACTION]
+    found = [await _resolved(tenant, item) for item in items if item["type"] != COMPACTION]
+    return envelopes_first(found)
 
 
 async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:

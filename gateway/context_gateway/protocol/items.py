@@ -8,6 +8,7 @@ import msgspec
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
 from context_gateway.protocol.ids import digest_text
+from context_windows.messages import envelopes
 
 CALLS = ("function_call", "custom_tool_call")
 RESULTS = ("function_call_output", "custom_tool_call_output")
@@ -25,7 +26,7 @@ _TEXTS = {
     COMPACTION: ("encrypted_content",),
 }
 """By the type of an item, its members that must be strings."""
-_OTHERS = ("type", "id", "content", "summary", "output", "namespace", "phase")
+_OTHERS = ("type", "id", "content", "summary", "output", "namespace", "phase", "encrypted_content")
 """The other members that are kept. No caller sets what only the store's own messages have."""
 
 _canonical = msgspec.json.Encoder(order="sorted").encode
@@ -64,6 +65,23 @@ def _check_content(content: Any, param: str) -> None:
         raise invalid(f"{param} must be a string or a list of parts.", param)
     if any(part.get("file_id") for part in content):
         raise unsupported("file ids", "Send the file itself, as a data URL.", param)
+
+
+def envelopes_first(items: Sequence[Json]) -> list[Json]:
+    """The items, with each envelope that came late before the answer that it signs. A window binds
+    reasoning to what follows it."""
+    ordered: list[Json] = []
+    start = 0  # of the model's texts and calls at the end
+    for item in items:
+        is_envelope = str(item.get("encrypted_content", "")).startswith(envelopes.PREFIX)
+        if is_envelope and not item.get("summary"):
+            ordered.insert(start, item)
+            start += 1
+        else:
+            ordered.append(item)
+            if item["type"] not in CALLS and item.get("role") != "assistant":
+                start = len(ordered)
+    return ordered
 
 
 def prefix_digests(seed: str, items: Sequence[Json]) -> list[bytes]:

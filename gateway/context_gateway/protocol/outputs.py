@@ -1,11 +1,14 @@
 """Builds the output items of a response, and their events, from the chunks of a model.
 
-    output = Output(group, tools)
+    output = Output(group, tools, model)
     for chunk in chunks:
         send(output.feed(chunk))
     closing = output.finish()       # The caller stores `output.items` before it sends these.
 
 Invariant: a call is only done in `finish`, because clients run a call as soon as it is done.
+
+What the items have no place for, such as signatures, goes into envelopes in reasoning items. One
+that comes late stands behind its answer, and `envelopes_first` moves it for the window.
 """
 
 import re
@@ -18,6 +21,8 @@ from context_gateway.protocol.chunks import Usage, read_usage
 from context_gateway.protocol.errors import Json, upstream_failed
 from context_gateway.protocol.ids import Group
 from context_gateway.protocol.tools import Tool, Tools, tools_named
+from context_windows.formats.dialects.openai import foreign_members
+from context_windows.messages.envelopes import Envelope
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 
 CUT, FILTERED = "max_output_tokens", "content_filter"
@@ -58,14 +63,16 @@ class _Open:
 class Output:
     """The output of one response. Events lack their `sequence_number`."""
 
-    def __init__(self, group: Group, tools: Tools) -> None:
+    def __init__(self, group: Group, tools: Tools, model: str) -> None:
         self.items: list[Json] = []
         self.usage: Usage | None = None
         self.incomplete_reason: str | None = None
         """This and `usage` are set by `finish`."""
         self._group = group
         self._tools = tools
+        self._model = model
         self._answer = Answer()
+        self._sent = Envelope({}, {})
         self._text: _Open | None = None
         self._calls: dict[int, _Open] = {}
         """By their positions in `Answer.calls`."""
@@ -78,8 +85,7 @@ class Output:
             events += self._add_text("summary_text", thought, [])
         if delta["content"]:
             logprobs = object_or_empty(choice.get("logprobs")).get("content")
-            logprobs = logprobs if isinstance(logprobs, list) else []
-            events += self._add_text("output_text", delta["content"], logprobs)
+            events += self._add_text("output_text", delta["content"], _list(logprobs))
         if refusal := string_or_empty(delta.get("refusal")):
             events += self._add_text("refusal", refusal, [])
         calls = self._answer.calls if delta.get("tool_calls") else []
@@ -108,7 +114,7 @@ class Output:
         for at, opened in self._calls.items():
             opened.item |= self._names(calls[at])
             events += _close_call(opened, status)
-        return events
+        return events + self._add_envelope()
 
     def _is_cut(self, call: Call) -> bool:
         """vLLM ends with `tool_calls` also if the tokens ran out inside a call. Other faults in the
@@ -159,6 +165,7 @@ class Output:
         self._text, part, (of_part, of_text, name) = None, _part(text), _TEXT_EVENTS[text.kind]
         is_thought = text.kind == "summary_text"
         text.item |= {"summary": [part]} if is_thought else {"content": [part], "status": status}
+        text.item |= self._envelope() if is_thought else {}
         whole = {each: part[each] for each in (name, "logprobs") if each in part}
         return [
             {"type": f"{of_text}.done", **text.place, **whole},
@@ -166,10 +173,31 @@ class Output:
             _done(text),
         ]
 
+    def _add_envelope(self) -> list[Json]:
+        if not (envelope := self._envelope()):
+            return []
+        opened, added = self._open("reasoning", {"type": "reasoning", "summary": []})
+        opened.item |= envelope
+        return [added, _done(opened)]
+
+    def _envelope(self) -> Json:
+        """The member of a reasoning item with all that no earlier one has. Empty without any."""
+        message, calls = self._answer.message(), self._answer.calls
+        members, ids = foreign_members(message), [self._call_id(*each) for each in enumerate(calls)]
+        own_ids = {call.id: own for call, own in zip(calls, ids, strict=True) if call.id}
+        for detail in map(object_or_empty, _list(members.get("reasoning_details"))):
+            if own := own_ids.get(str(detail.get("id"))):  # OpenRouter names the signed call so.
+                detail["id"] = own
+        of_calls = dict(zip(ids, map(_call_members, message.get("tool_calls", ())), strict=True))
+        sent, self._sent = self._sent, Envelope(members, of_calls)
+        new = Envelope(_changed(members, sent.members), _changed(of_calls, sent.calls))
+        return {"encrypted_content": new.packed(self._model)} if any(new) else {}
+
     def _add_to_call(self, at: int, call: Call) -> list[Json]:
         events = []
         if (opened := self._calls.get(at)) is None:
             events = self._close_text("completed")
+            events += [] if self._calls else self._add_envelope()
             opened, added = self._open_call(at, call)
             self._calls[at] = opened
             events.append(added)
@@ -193,6 +221,21 @@ class Output:
         # Kimi's models read their ids, such as `functions.weather:0`.
         is_needed = ":" in call.id or len(call.id) > OWN_CALL_ID_CHARS_MAX
         return call.id if is_needed else self._group.item_id("call", at)
+
+
+def _call_members(call: Json) -> Json:
+    known = "id", "type", "name", "arguments"
+    function = {name: value for name, value in call["function"].items() if name not in known}
+    members = {**call, "function": function}
+    return {name: value for name, value in members.items() if value and name not in known}
+
+
+def _changed(members: Json, before: Json) -> Json:
+    return {name: value for name, value in members.items() if value and value != before.get(name)}
+
+
+def _list(value: object) -> list[Json]:
+    return value if isinstance(value, list) else []
 
 
 def _part(text: _Open) -> Json:

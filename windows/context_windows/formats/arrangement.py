@@ -52,6 +52,7 @@ from context_windows.messages.parts import (
     TEXT,
     Piece,
     Signature,
+    envelope_of,
     is_hosted,
     text_piece,
     to_pieces,
@@ -119,6 +120,9 @@ class Target(NamedTuple):
     def reads(self, signature: Signature, piece: Piece) -> bool:
         """Whether the model accepts the signature of a piece: it is its own, and what stood before
         it still does."""
+        if envelope_of(piece):
+            is_own = signature.id == self.alias or plain_name(signature.id) == self.model
+            return is_own and self.format == "openai"
         message = piece.message
         is_bound = self.rules.bound_thinking and signature.provider == "anthropic"
         if is_bound and self._is_before_rewrite(message, piece.position):
@@ -131,7 +135,7 @@ class Target(NamedTuple):
             return True
         if self.model:
             return writer == self.model
-        return writer.startswith(MAKERS[signature.provider])
+        return writer.startswith(MAKERS.get(signature.provider, ()))
 
     def _is_before_rewrite(self, message: Message, position: int) -> bool:
         """Whether the model wrote a part for a window that has changed before it since, or for one

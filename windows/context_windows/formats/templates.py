@@ -25,7 +25,7 @@ from context_windows.formats.turns import (
     left_out,
 )
 from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
-from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, text_piece
+from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, envelope_of, text_piece
 from context_windows.messages.shapes import Message, compact
 
 CONTINUE_TEXT = "[continue %s]"
@@ -80,7 +80,7 @@ class _Shape:
         other that every format sends."""
         pieces = []
         for piece in turn.pieces:
-            if piece.kind == REASONING and not self._rules.reasoning_field:
+            if piece.kind == REASONING and not (self._rules.reasoning_field or envelope_of(piece)):
                 self._omitted.add(piece, "reasoning_dropped", "the model takes no reasoning")
             else:
                 pieces.append(piece)

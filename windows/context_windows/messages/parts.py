@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from context_windows.messages import envelopes
 from context_windows.messages.media import MEDIA_TYPES, SPEECH_TYPES, Media, parse_media
 from context_windows.messages.shapes import (
     FormatError,
@@ -159,7 +160,7 @@ class Signature(NamedTuple):
     """What a provider needs to recognise its model's reasoning."""
 
     provider: str
-    """anthropic, openai or google."""
+    """anthropic, openai, google or `envelopes.PROVIDER`."""
     value: str
     """Empty if OpenAI keeps the reasoning and only gave its id."""
     id: str = ""
@@ -324,6 +325,12 @@ def is_refused(part: Mapping[str, Any]) -> bool:
 def waits_for_approval(part: Mapping[str, Any]) -> bool:
     """Whether a person must still approve the call of a UI part."""
     return part.get("state") == "approval-requested"
+
+
+def envelope_of(piece: Piece) -> str:
+    """The body of the envelope that reasoning carries, or ""."""
+    signature = piece.signature
+    return signature.value if signature and signature.provider == envelopes.PROVIDER else ""
 
 
 def is_hosted(piece: Piece) -> bool:
@@ -504,6 +511,9 @@ def _signature(part: Part) -> Signature | None:
     if part["type"] == "redacted_thinking":
         return Signature("anthropic", string_or_empty(part.get("data")), is_redacted=True)
     if isinstance(encrypted := part.get("encrypted_content"), str) and encrypted:
+        if encrypted.startswith(envelopes.PREFIX):
+            model, body = envelopes.model_and_body(encrypted)
+            return Signature(envelopes.PROVIDER, body, model)
         return Signature("openai", encrypted, string_or_empty(part.get("id")))
     if isinstance(signature := part.get("thoughtSignature"), str) and signature:
         return Signature("google", signature)

@@ -10,6 +10,8 @@ from itertools import groupby
 from operator import is_not
 from typing import Any
 
+from msgspec.structs import replace
+
 from context_windows.formats.acceptance import MISTRAL_MODELS, ModelRules
 from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
 from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
@@ -26,9 +28,10 @@ from context_windows.formats.turns import (
     unknown_members,
     without_nulls,
 )
+from context_windows.messages.envelopes import unpacked
 from context_windows.messages.media import read_claims
 from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
-from context_windows.messages.parts import CALL, REASONING, RESULT, TEXT, Piece
+from context_windows.messages.parts import CALL, REASONING, RESULT, TEXT, Piece, envelope_of
 from context_windows.messages.shapes import (
     FormatError,
     Message,
@@ -407,13 +410,21 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
     said: list[Piece] = []
     reasoning: list[Piece] = []
     calls: list[dict[str, Any]] = []
+    envelope = unpacked([body for piece in pieces if (body := envelope_of(piece))])
     for piece in pieces:
         is_listed = is_list and _is_content(piece.part, ASSISTANT) and not piece.is_refused
         if is_listed and isinstance(piece.part.get("thinking"), list):
             is_listed = _may_be_mistral(rules)
         if piece.kind == CALL:
             sent = _call_sent(piece, rules, omitted)
-            calls.append(sent | _signature_member(piece, not calls, rules, omitted))
+            if own := object_or_empty(envelope.calls.get(piece.part.get("tool_call_id", ""))):
+                function = object_or_empty(own.get("function")) | sent.get("function", {})
+                sent = own | sent | ({"function": function} if function else {})
+            elif "reasoning_details" not in envelope.members:
+                sent |= _signature_member(piece, not calls, rules, omitted)
+            calls.append(sent)
+        elif envelope_of(piece):
+            reasoning += [replace(piece, signature=None)] if piece.text else []
         elif piece.kind == TEXT or (is_listed and omitted.is_as_it_came(piece)):
             said.append(piece)
         elif piece.kind == REASONING:
@@ -435,7 +446,14 @@ def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[
         message["content"] = original["content"]
     message |= _reasoning_members(pieces, reasoning, rules, omitted)
     message |= _own_members(pieces, rules, omitted)
+    message |= request_members(envelope.members, "role", "content", "tool_calls")
     return {**message, "tool_calls": calls} if calls else message
+
+
+def foreign_members(answer: dict[str, Any]) -> dict[str, Any]:
+    """The members of a model's message that requests take, and that no Responses item has."""
+    known = (*_WRITTEN - {"reasoning_details"}, *_OF_ANSWERS, "images")
+    return {name: value for name, value in request_members(answer, *known).items() if value}
 
 
 def _may_be_mistral(rules: ModelRules) -> bool:
