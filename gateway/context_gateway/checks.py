@@ -38,7 +38,7 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if last.get("role") != "user":
         return
     check_files(window)
-    given, sent = (content_text(each["content"] or "") for each in (last, window.messages[-1]))
+    given, sent = (content_text(each.get("content") or "") for each in (last, window.messages[-1]))
     if len(sent) < KEPT_SHARE_MIN * len("".join(given.split())):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)

@@ -16,8 +16,14 @@ from dataclasses import replace
 from functools import partial
 
 from context_gateway.chains import writes
-from context_gateway.chains.chain import FORMAT, Chain, Record
-from context_gateway.chains.places import Place, find_place, previous_not_found, writable_chain
+from context_gateway.chains.chain import Chain, Record
+from context_gateway.chains.places import (
+    Place,
+    find_place,
+    previous_not_found,
+    with_loaded_tools,
+    writable_chain,
+)
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
@@ -25,7 +31,13 @@ from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, re
 from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.errors import Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
-from context_gateway.protocol.items import CALLS, envelopes_first, output_digest, without_logprobs
+from context_gateway.protocol.items import (
+    CALLS,
+    FORMAT,
+    envelopes_first,
+    output_digest,
+    without_logprobs,
+)
 from context_gateway.protocol.outputs import Output
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
@@ -57,19 +69,20 @@ class Turn:
         """The `named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
         self._tools: list[Json] | None = None
-        if find_rules("openai", self._settings.model_family or request.model).tools:
-            self._tools = [tool.definition for tool in request.tools.values()] or None
 
     async def count_tokens(self) -> int:
         """The size of the window that the model would get."""
+        place = await find_place(self._tenant, self._request)
+        self._request = await with_loaded_tools(self._request, place)
         await self._learn_model()
-        return (await self._fitted(await find_place(self._tenant, self._request))).used_tokens
+        return (await self._fitted(place)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """The events of the response, as many at once as there are."""
         started_s, request = time.monotonic(), self._request
-        await self._learn_model()
         place = await find_place(self._tenant, request, may_assume=request.is_stored)
+        self._request = request = await with_loaded_tools(request, place)
+        await self._learn_model()
         try:
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
@@ -98,6 +111,8 @@ class Turn:
         yield [*events, {"type": f"response.{ended['status']}", "response": self.response}]
 
     async def _learn_model(self) -> None:
+        if find_rules("openai", self._settings.model_family or self._request.model).tools:
+            self._tools = [tool.definition for tool in self._request.tools.values()] or None
         self._room = await self._services.limits.room(self._asker)
         self._named = await self._services.fitter.named_policy(self._tenant)
 
@@ -233,6 +248,7 @@ class Turn:
             outputs={item["id"]: output_digest(item) for item in output.items},
             sent_items=len(self._request.items),
             waits_for_results=any(item["type"] in CALLS for item in output.items),
+            may_have_tools=self._request.loads_tools,
         )
         items = envelopes_first([*map(without_logprobs, output.items)])
         await writes.commit(chain, opened, items, record)

@@ -136,17 +136,31 @@ def test_a_real_server_names_its_limit(node: RunningNode, keys: dict[str, str]):
         )
 
 
+WRITE = '{"cmd": "echo 42 > result.txt"}'
+
+
+@pytest.mark.parametrize(
+    ("name", "calls"),
+    [
+        ("qwen3", [("exec_command", WRITE)]),
+        ("gpt-5.5", [("tool_search", '{"query": "agent"}'), ("exec_command", WRITE)]),
+        ("gpt-6-sol", [("exec", json.dumps({"input": f"await tools.exec_command({WRITE})"}))]),
+    ],
+)
 def test_codex_finishes_a_task(
-    node: RunningNode, keys: dict[str, str], store: Store, tmp_path: Path
+    node: RunningNode,
+    keys: dict[str, str],
+    store: Store,
+    tmp_path: Path,
+    name: str,
+    calls: list[tuple[str, str]],
 ):
     npm_packages()
     with running_model() as model, running_gateway(node.url, model.url) as gateway:
-        model.plays.append(
-            [call("exec_command", '{"cmd": "echo 42 > result.txt"}'), end("tool_calls")]
-        )
+        model.plays.extend([call(*each), end("tool_calls")] for each in calls)
         model.plays.append([text("It is written."), end()])
         provider = f'{{name="store", base_url="{gateway.url}", env_key="STORE_KEY"}}'
-        words = ["exec", "--skip-git-repo-check", "--sandbox", "danger-full-access", "-m", "qwen3"]
+        words = ["exec", "--skip-git-repo-check", "--sandbox", "danger-full-access", "-m", name]
         words += [
             "-c",
             "model_provider=store",

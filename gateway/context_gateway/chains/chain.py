@@ -9,9 +9,9 @@ import msgspec
 from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
 from context_gateway.protocol.errors import Json
 from context_gateway.protocol.ids import INPUT, group_of
+from context_gateway.protocol.items import FORMAT
 from contextstore import ContextInfo, NotFound, Window
 
-FORMAT = "openai-responses"
 RECORD_PART = "data-response"
 
 
@@ -30,6 +30,8 @@ class Record(msgspec.Struct, frozen=True):
     sent_items: int
     """The number of items that the client sent."""
     waits_for_results: bool
+    may_have_tools: bool = True
+    """False if no item before it has loaded tools."""
 
     def as_message(self) -> Json:
         # The store searches a part, except its `metadata`.
@@ -142,6 +144,24 @@ class Chain:
             if cursor is not None and not low_seq < cursor <= high_seq:
                 break
         return Listed(found[:limit], len(found) > limit)
+
+    async def loaded_tools(self, head_seq: int) -> list[Any]:
+        """The tools that the items up to `head_seq` have loaded, the oldest first."""
+        found: list[Any] = []
+        cursor: int | None = head_seq + 1
+        while cursor is not None:
+            query = {"through": head_seq, "before_seq": cursor, "media": "reference"}
+            page = await self.get("/messages", limit=100, **query)
+            for message in reversed(page["messages"]):
+                if (stored := stored_response(message)) and not stored.record.may_have_tools:
+                    return found
+                match message["parts"]:
+                    case [{"type": "additional_tools", "tools": list(tools)}] | [
+                        {"item": "tool_search_output", "output": {"tools": list(tools)}}
+                    ]:
+                        found[:0] = tools
+            cursor = page["previous"]
+        return found
 
     async def has_lost(self, window: Window) -> bool:
         """Whether the window lacks something because it was too large."""

@@ -25,6 +25,7 @@ from context_gateway.protocol.items import (
     REFERENCE,
     RESULTS,
     envelopes_first,
+    loaded_tools,
     output_digest,
     prefix_digests,
 )
@@ -48,6 +49,8 @@ class Place:
     """The parent is in a conversation, which this request must not change."""
     assumed: Known | None = None
     """The parent was not looked up, as it is the response of this. It may be deleted by now."""
+    may_have_tools: bool = False
+    """Whether stored items may have loaded tools."""
 
 
 async def find_place(tenant: Tenant | None, request: Request, *, may_assume: bool = False) -> Place:
@@ -55,7 +58,7 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
     `may_assume`, the caller checks `Place.assumed`."""
     previous, items = request.body.previous_response_id, request.items
     if not (request.is_stored or request.names_stored):
-        return Place(None, 0, items, random_text())
+        return Place(None, 0, envelopes_first(items), random_text())
     if tenant is None:
         raise needs_store("previous_response_id" if previous else "input")
     digests = prefix_digests(request.conversation or previous or "", items)
@@ -65,9 +68,10 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
         if (known := chain.known) is not None and known.response_id == previous:
             items = await resolved(tenant, items)
             return Place(chain, known.seq, items, digest_text(digests[-1]), assumed=known)
+    last = None
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")
-        newest = await chain.newest()
+        last = stored_response(newest := await chain.newest())
         parent_seq, items = newest["seq"] if newest else 0, _without_repeats(newest, items, digests)
     elif anchor := None if previous else await _find_anchor(tenant, items, digests):
         chain, stored, items = anchor
@@ -82,9 +86,19 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
             chain, stored = await _find_previous(tenant, previous)
     items = await resolved(tenant, items)
     if stored is None:
-        return Place(chain, parent_seq, items, digest_text(digests[-1]))
+        has_tools = last.record.may_have_tools if last else parent_seq > 0
+        return Place(chain, parent_seq, items, digest_text(digests[-1]), may_have_tools=has_tools)
     needs_fork = "conversation" in stored.record.response
-    return Place(chain, stored.seq, items, digest_text(digests[-1]), needs_fork)
+    digest, has_tools = digest_text(digests[-1]), stored.record.may_have_tools
+    return Place(chain, stored.seq, items, digest, needs_fork, may_have_tools=has_tools)
+
+
+async def with_loaded_tools(request: Request, place: Place) -> Request:
+    """The request, with the tools that the stored items and the new ones have loaded."""
+    loaded = loaded_tools(place.items)
+    if place.chain is not None and place.may_have_tools:
+        loaded[:0] = await place.chain.loaded_tools(place.parent_seq)
+    return request.with_loaded(loaded) if loaded else request
 
 
 async def resolved(tenant: Tenant, items: Sequence[Json]) -> list[Json]:
@@ -179,7 +193,7 @@ async def _find_anchor(
 def _response_of(item: Json) -> Group | None:
     """The response that has the item in its output. Clients may drop the `id` of a call."""
     group = group_of(item.get("id")) or (
-        group_of(item["call_id"]) if item["type"] in CALLS else None
+        group_of(item.get("call_id")) if item["type"] in CALLS else None
     )
     return group if group is not None and group.is_response else None
 

@@ -14,11 +14,12 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from context_gateway.chains.chain import FORMAT, Chain, Record
+from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Known
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
+from context_gateway.protocol.items import FORMAT
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
 BATCH_ITEMS, BATCH_BYTES = 500, 2 << 20
@@ -112,7 +113,7 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
             if in_conversation:
                 return await _commit_last(chain, opened, output, record)
             appended = await chain.context.append(messages, parent=opened.input_seq)
-        if not in_conversation:
+        if not in_conversation and not record.may_have_tools:  # Those must be looked up.
             chain.remember(Known(appended.version, record.response["id"], appended.seq))
 
 

@@ -1,4 +1,7 @@
-"""Checks the items of an input, and compares them with those of earlier requests."""
+"""Checks the items of an input, and compares them with those of earlier requests.
+
+The library reads the items. The checks here are for what the gateway itself reads or must refuse.
+"""
 
 from collections.abc import Sequence
 from hashlib import blake2b
@@ -8,26 +11,29 @@ import msgspec
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
 from context_gateway.protocol.ids import digest_text
+from context_windows.formats.dialects.responses import TOOL_SEARCH_CALL, parse_message
+from context_windows.formats.message_fields import format_fields
+from context_windows.formats.registry import recognise
 from context_windows.messages import envelopes
+from context_windows.messages.shapes import FormatError, object_or_empty
 
-CALLS = ("function_call", "custom_tool_call")
-RESULTS = ("function_call_output", "custom_tool_call_output")
+FORMAT = "openai-responses"
+CALLS = ("function_call", "custom_tool_call", TOOL_SEARCH_CALL)
+RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_output")
 REFERENCE, COMPACTION = "item_reference", "compaction"
+ADDITIONAL_TOOLS = "additional_tools"
+LOADERS = (ADDITIONAL_TOOLS, "tool_search_output")
+"""Items that give the model more tools."""
 ROLES = ("user", "assistant", "system", "developer")
 
-_TEXTS = {
-    "message": ("role",),
-    "reasoning": (),
-    "function_call": ("call_id", "name", "arguments"),
-    "custom_tool_call": ("call_id", "name", "input"),
-    "function_call_output": ("call_id",),
-    "custom_tool_call_output": ("call_id",),
-    REFERENCE: ("id",),
-    COMPACTION: ("encrypted_content",),
+_NEEDED = {
+    REFERENCE: "id",
+    COMPACTION: "encrypted_content",
+    "function_call": "call_id",
+    "custom_tool_call": "call_id",
+    "custom_tool_call_output": "call_id",
 }
-"""By the type of an item, its members that must be strings."""
-_OTHERS = ("type", "id", "content", "summary", "output", "namespace", "phase", "encrypted_content")
-"""The other members that are kept. No caller sets what only the store's own messages have."""
+"""By the type of an item, a string without which the item would be lost."""
 
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
@@ -43,28 +49,56 @@ def _parse_item(item: Any, param: str) -> Json:
     if not isinstance(item, dict):
         raise invalid(f"{param} must be an object, such as a message with role and content.", param)
     kind = item.get("type") or ("message" if "role" in item or "id" not in item else REFERENCE)
-    if not isinstance(kind, str) or kind not in _TEXTS:
-        what = f"items of the type {str(kind)[:50]!r}"
-        raise unsupported(what, "Send messages, and the calls of your own tools.", param)
-    for name in _TEXTS[kind]:
-        if not isinstance(item.get(name), str):
-            raise invalid(f"{param}.{name} must be a string.", f"{param}.{name}")
+    # The store's own members, such as `pinned`, are none of these. A message has no `name`.
+    fields = format_fields({"type": kind}, FORMAT) | {"id", "role"}
+    fields -= {"name"} if kind == "message" else set()
+    kept = {name: value for name, value in item.items() if name in fields and value is not None}
+    kept["type"] = kind
+    try:
+        parse_message(kept)
+        _check(kept, param)
+    except FormatError as error:
+        raise invalid(f"{param}: {error}", f"{param}.{error.field or 'type'}") from None
+    # Its tools join those of the request, so they must not take room twice.
+    return kept | {"hidden": True} if kind == ADDITIONAL_TOOLS else kept
+
+
+def _check(item: Json, param: str) -> None:
+    kind = item["type"]
+    if (name := _NEEDED.get(kind)) and not isinstance(item.get(name), str):
+        raise invalid(f"{param}.{name} must be a string.", f"{param}.{name}")
     if kind == "message" and item["role"] not in ROLES:
         raise invalid(f"{param}.role must be one of {', '.join(ROLES)}.", f"{param}.role")
-    if kind == "message" or kind in RESULTS:
-        name = "content" if kind == "message" else "output"
-        _check_content(item.get(name), f"{param}.{name}")
-    kept = {name: item[name] for name in (*_TEXTS[kind], *_OTHERS) if item.get(name) is not None}
-    return kept | {"type": kind}
+    if kind == "function_call_output" and not isinstance(item.get("output"), str | list):
+        raise invalid(f"{param}.output must be a string or a list of parts.", f"{param}.output")
+    if kind in LOADERS and not isinstance(item.get("tools"), list):
+        raise invalid(f"{param}.tools must be a list.", f"{param}.tools")
+    is_order = kind == "compaction_trigger" or (
+        kind == "configuration_update" and item.keys() & {"tools", "text"}
+    )
+    if is_order or not (kind == "message" or _is_known(item)):
+        what = f"items of the type {kind[:50]!r}"
+        raise unsupported(what, "Send messages, and the calls of your own tools.", param)
+    for name in ("content", "output"):
+        parts = item[name] if isinstance(item.get(name), list) else ()
+        for part in map(object_or_empty, parts):
+            if part.get("file_id"):
+                advice = "Send the file itself, as a data URL."
+                raise unsupported("file ids", advice, f"{param}.{name}")
+            if part.get("type") == "encrypted_content":
+                advice = "Only OpenAI can read it. Begin a new chat."
+                raise unsupported("encrypted messages", advice, f"{param}.{name}")
 
 
-def _check_content(content: Any, param: str) -> None:
-    if isinstance(content, str):
-        return
-    if not isinstance(content, list) or not all(isinstance(part, dict) for part in content):
-        raise invalid(f"{param} must be a string or a list of parts.", param)
-    if any(part.get("file_id") for part in content):
-        raise unsupported("file ids", "Send the file itself, as a data URL.", param)
+def _is_known(item: Json) -> bool:
+    try:
+        return recognise(item) == FORMAT
+    except FormatError:
+        return False
+
+
+def loaded_tools(items: Sequence[Json]) -> list[Any]:
+    return [tool for item in items if item["type"] in LOADERS for tool in item.get("tools", ())]
 
 
 def envelopes_first(items: Sequence[Json]) -> list[Json]:
@@ -99,11 +133,13 @@ def output_digest(item: Json) -> str:
     another way. Empty for reasoning, which clients may drop."""
     if item["type"] == "reasoning":
         return ""
-    if item["type"] not in CALLS:
+    if item["type"] not in (*CALLS, "message"):
+        return digest_text(_canonical(item))
+    if item["type"] == "message":
         return digest_text(content_text(item.get("content") or "").encode())
     given = item.get("arguments", item.get("input"))
     try:
-        given = msgspec.json.decode(given or "{}")
+        given = msgspec.json.decode(given or "{}") if isinstance(given, str) else given
     except (msgspec.DecodeError, RecursionError):
         pass  # A client can only send such arguments back as they were.
     return digest_text(_canonical([item.get("namespace"), item.get("name"), given]))
@@ -120,6 +156,8 @@ def as_listed(item: Json) -> Json:
     """A stored item with all members that the API's lists have."""
     if item["type"] == "reasoning":
         return {"summary": [], **item}
+    if item["type"] == ADDITIONAL_TOOLS:
+        return {name: value for name, value in item.items() if name != "hidden"}
     if item["type"] != "message":
         return {"status": "completed", **item}
     is_output, content = item["role"] == "assistant", item["content"]

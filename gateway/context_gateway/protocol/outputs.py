@@ -21,7 +21,8 @@ from context_gateway.protocol.chunks import Usage, read_usage
 from context_gateway.protocol.errors import Json, upstream_failed
 from context_gateway.protocol.ids import Group
 from context_gateway.protocol.tools import Tool, Tools, tools_named
-from context_windows.formats.dialects.openai import foreign_members
+from context_windows.formats.dialects.openai import arguments_value, foreign_members
+from context_windows.formats.dialects.responses import TOOL_SEARCH_CALL
 from context_windows.messages.envelopes import Envelope
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 
@@ -112,7 +113,7 @@ class Output:
                 raise upstream_failed("The model called a tool without a name. Retry.")
         events += self._close_text(status)
         for at, opened in self._calls.items():
-            opened.item |= self._names(calls[at])
+            opened.item |= self._names(calls[at]) if "name" in opened.item else {}
             events += _close_call(opened, status)
         return events + self._add_envelope()
 
@@ -210,8 +211,13 @@ class Output:
 
     def _open_call(self, at: int, call: Call) -> tuple[_Open, Json]:
         item: Json = {"type": "function_call", "arguments": "", **self._names(call)}
-        if (tool := self._tool(call)) and tool.is_custom:
+        tool = self._tool(call)
+        if tool and tool.kind == "custom":
             item = {"type": "custom_tool_call", "input": "", **self._names(call)}
+        elif tool and tool.kind == "tool_search":
+            item = {"type": TOOL_SEARCH_CALL, "execution": "client", "arguments": {}}
+        elif tool and _asks_for_encryption(tool):
+            item["encrypted_function_args"] = []
         item |= {"call_id": self._call_id(at, call), "status": "in_progress"}
         return self._open(item["type"], item)
 
@@ -221,6 +227,14 @@ class Output:
         # Kimi's models read their ids, such as `functions.weather:0`.
         is_needed = ":" in call.id or len(call.id) > OWN_CALL_ID_CHARS_MAX
         return call.id if is_needed else self._group.item_id("call", at)
+
+
+def _asks_for_encryption(tool: Tool) -> bool:
+    """Codex passes such an argument to another agent as OpenAI's cipher, unless the call says that
+    none is encrypted."""
+    schema = object_or_empty(tool.definition["function"]["parameters"])
+    arguments = object_or_empty(schema.get("properties")).values()
+    return any(object_or_empty(each).get("encrypted") for each in arguments)
 
 
 def _call_members(call: Json) -> Json:
@@ -247,6 +261,9 @@ def _part(text: _Open) -> Json:
 
 def _close_call(call: _Open, status: str) -> list[Json]:
     text = "".join(call.pieces)
+    if call.kind == TOOL_SEARCH_CALL:
+        call.item |= {"arguments": arguments_value(text or "{}"), "status": status}
+        return [_done(call)]
     if call.kind == "function_call":
         call.item |= {"arguments": text or "{}", "status": status}
         whole = {"name": call.item["name"], "arguments": call.item["arguments"]}

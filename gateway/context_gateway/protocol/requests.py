@@ -1,13 +1,13 @@
 """Reads the body of `POST /v1/responses`, and says what the model and the caller get of it."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
-from context_gateway.protocol.items import COMPACTION, REFERENCE, parse_items
+from context_gateway.protocol.items import COMPACTION, REFERENCE, loaded_tools, parse_items
 from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
 
 Truncation = Literal["auto", "disabled"]
@@ -83,6 +83,7 @@ class Request:
     conversation: str | None
     truncation: Truncation
     size_bytes: int
+    loads_tools: bool = False
 
     @property
     def is_stored(self) -> bool:
@@ -93,6 +94,11 @@ class Request:
         """Whether it refers to anything that the store has, and so does not carry its history."""
         is_named = any(item["type"] in (REFERENCE, COMPACTION) for item in self.items)
         return is_named or bool(self.conversation or self.body.previous_response_id)
+
+    def with_loaded(self, loaded: list[Any]) -> "Request":
+        """With the tools that all items of its chat have loaded. Raises `ApiError`."""
+        choice, tools = _parse_tools(self.body, loaded)
+        return replace(self, tools=tools, tool_choice=choice, loads_tools=bool(loaded))
 
     def chat_metadata(self) -> Json:
         """For the context of a new chain."""
@@ -184,8 +190,12 @@ def parse_request(data: bytes, truncation: Truncation) -> Request:
     items = parse_items(body.input, "input")
     if not (items or conversation or body.previous_response_id):
         raise invalid("input is required: a text, or a list of items.", "input")
-    choice, tools = parse_choice(body.tool_choice or "auto", parse_tools(body.tools or ()))
+    choice, tools = _parse_tools(body, loaded_tools(items))
     truncation = body.truncation or truncation
     return Request(
         body, body.model, items, tools, choice, conversation or None, truncation, len(data)
     )
+
+
+def _parse_tools(body: Body, loaded: list[Any]) -> tuple[str | Json, Tools]:
+    return parse_choice(body.tool_choice or "auto", parse_tools(body.tools or (), loaded))

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
 from context_windows.formats.acceptance import qualified_name
+from context_windows.messages.shapes import object_or_empty
 
 _CUSTOM_PARAMETERS = {
     "type": "object",
@@ -19,7 +20,8 @@ class Tool(NamedTuple):
 
     name: str
     namespace: str | None
-    is_custom: bool
+    kind: str
+    """function, custom or tool_search."""
     definition: Json
 
 
@@ -27,15 +29,17 @@ Tools = dict[str, Tool]
 """By the name that the model calls."""
 
 
-def parse_tools(given: Sequence[Json]) -> Tools:
-    """Raises `ApiError` for a tool that the provider would have to run."""
+def parse_tools(given: Sequence[Json], loaded: Sequence[Any]) -> Tools:
+    """The tools of a request, and those that items have `loaded`. A later definition replaces an
+    earlier one. Raises `ApiError` for a tool that the provider would have to run."""
     tools: Tools = {}
-    for at, tool in enumerate(given):
+    for at, tool in enumerate([*given, *map(object_or_empty, loaded)]):
+        param = f"tools[{at}]" if at < len(given) else "input"
         if tool.get("type") == "namespace" and isinstance(tool.get("tools"), list):
             for member in tool["tools"]:
-                _add(tools, member, str(tool.get("name")), f"tools[{at}]")
+                _add(tools, member, str(tool.get("name")), param)
         elif not _is_search_of_codex(tool):
-            _add(tools, tool, None, f"tools[{at}]")
+            _add(tools, tool, None, param)
     return tools
 
 
@@ -46,7 +50,9 @@ def _is_search_of_codex(tool: Json) -> bool:
 
 def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
     kind = tool.get("type") if isinstance(tool, dict) else None
-    if kind not in ("function", "custom"):
+    if kind == "tool_search" and tool.get("execution") == "client":
+        tool = {**tool, "name": kind}  # as the library names its calls
+    elif kind not in ("function", "custom"):
         what = f"hosted tools such as {str(kind)[:50]!r}"
         raise unsupported(what, "Define a function, and run it in your app.", param)
     if not isinstance(name := tool.get("name"), str) or not name:
@@ -64,7 +70,7 @@ def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
         function["parameters"] = tool.get("parameters") or {"type": "object", "properties": {}}
         function |= {"strict": True} if tool.get("strict") else {}
     definition = {"type": "function", "function": function}
-    tools[called] = Tool(name, namespace, kind == "custom", definition)
+    tools[called] = Tool(name, namespace, str(kind), definition)
 
 
 def parse_choice(choice: str | Json, tools: Tools) -> tuple[str | Json, Tools]:
@@ -81,7 +87,7 @@ def parse_choice(choice: str | Json, tools: Tools) -> tuple[str | Json, Tools]:
 
 
 def _chosen(tools: Tools, choice: Json) -> str | None:
-    name, namespace = str(choice.get("name")), choice.get("namespace")
+    name, namespace = str(choice.get("name") or choice.get("type")), choice.get("namespace")
     if namespace:
         return called if (called := qualified_name(namespace, name)) in tools else None
     if len(found := tools_named(tools, name)) > 1:

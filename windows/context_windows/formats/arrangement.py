@@ -264,17 +264,24 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     ):
         omitted.add_lost_members(message, pieces, target.format)
     if original is None and pieces and source_format(message) == "openai-responses":
-        _name_tool(pieces[0], omitted)
+        _name_tool(pieces, omitted)
     if role not in _ROLES:
         omitted.add_message(message, "role_changed", "sent as a user's message")
     return pieces
 
 
-def _name_tool(piece: Piece, omitted: Omissions) -> None:
-    """Give the call of a Responses item the name that its tool has in other formats."""
-    if piece.kind == CALL and (namespace := unknown_members(piece.message).get("namespace")):
-        piece.name = qualified_name(namespace, piece.name)
-        omitted.add_message(piece.message, "renamed", "tool renamed", piece.position)
+def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
+    """Give the call of a Responses item the name that its tool has in other formats. An output
+    without a call becomes a user's text, so it gets a label."""
+    first, message = pieces[0], pieces[0].message
+    if first.kind == CALL and (namespace := unknown_members(message).get("namespace")):
+        first.name = qualified_name(namespace, first.name)
+        omitted.add_message(message, "renamed", "tool renamed", first.position)
+    elif message["source"].get("style") in ("output", "outputs"):
+        members = unknown_members(message)
+        name = qualified_name(members.get("namespace"), str(members.get("name") or "tool"))
+        pieces.insert(0, text_piece(f"[output of {name}]", message, first.position))
+        omitted.add_message(message, "role_changed", "an output without a call sent as a user's")
 
 
 def _read_program(piece: Piece) -> None:

@@ -47,7 +47,7 @@ _ITEM_MEMBERS = frozenset(
         *("max_output_length", "modalities", "operation", "output_format", "outputs", "quality"),
         *("pending_safety_checks", "queries", "reason", "reasoning", "result", "results", "size"),
         *("revised_prompt", "server_label", "start_seconds", "svg_usage", "text", "tools"),
-        *("video_id", "async_"),
+        *("video_id", "async_", "author", "recipient"),
     }
 )
 """Further fields of the Responses API's items that are no messages (`ResponseInputItem`)."""

@@ -281,7 +281,7 @@ _RESPONSES_ITEMS = frozenset(
     {
         *("reasoning", "compaction", "item_reference", "program", "additional_tools"),
         *("compaction_trigger", "configuration_update", "current_time_reminder"),
-        "reasoning_deadline",
+        *("reasoning_deadline", responses.AGENT_MESSAGE),
     }
 )
 

@@ -44,10 +44,16 @@ from context_windows.messages.shapes import (
     object_or_empty,
     objects,
     require_text,
+    string_or_empty,
 )
 
 REALTIME_ITEM = "realtime.item"
 """The `object` of the Realtime API's items, which have the same shape."""
+
+AGENT_MESSAGE = "agent_message"
+"""Codex's item for what one agent tells another. `author` and `recipient` are paths, such as
+`/root/tests` (`ResponseItem` in codex-rs/protocol)."""
+TOOL_SEARCH_CALL = "tool_search_call"
 
 _BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}
 _CALL_IDS = {
@@ -68,6 +74,12 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
     kind = require_text(item.get("type") or "message", "type")
     if kind == "message":
         return require_text(item.get("role"), "role"), _content_parts(item.get("content"))
+    if kind == AGENT_MESSAGE:
+        # An agent gets its task from above. A report is no request, and must not displace one.
+        is_task = string_or_empty(item.get("recipient")).startswith(f"{item.get('author')}/")
+        return USER if is_task else "tool", _content_parts(item.get("content"))
+    if is_unasked_output(item):
+        return "tool", _content_parts(item["output"])
     id_member = _CALL_IDS.get(kind, "call_id")
     # Tools that OpenAI runs itself have no id of a call.
     has_id = bool(item.get(id_member)) or (id_member in item and kind.startswith(_OF_THE_APP))
@@ -82,6 +94,12 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
         return ASSISTANT, [_call(item, kind, id_member)]
     role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
     return role, [{name: item[name] for name in item if name != "metadata"}]
+
+
+def is_unasked_output(item: dict[str, Any]) -> bool:
+    """Whether the item is the output of a tool that the app has run without a call."""
+    is_output = item.get("type") == "function_call_output" and "call_id" not in item
+    return is_output and isinstance(item.get("output"), str | list)
 
 
 def _content_parts(content: Any) -> list[Part]:
@@ -112,7 +130,9 @@ def _call(item: dict[str, Any], kind: str, id_member: str) -> Part:
     if kind == "custom_tool_call":
         name = require_text(item.get("name"), "name")
         return {**part, "name": name, "input": item.get("input"), "custom": True}
-    value = {name: item[name] for name in item if name not in _ADMINISTRATION}
+    value: Any = {name: item[name] for name in item if name not in _ADMINISTRATION}
+    if kind == TOOL_SEARCH_CALL:
+        value = item.get("arguments")
     return {**part, "name": kind.removesuffix("_call"), "input": value, "item": kind}
 
 
@@ -127,7 +147,13 @@ def _result(item: dict[str, Any], kind: str, id_member: str) -> Part:
 
 def detect_style(item: dict[str, Any]) -> str | None:
     """Whether content is a list, how arguments are written, or that the item is kept whole."""
-    if "role" in item and (item.get("type") or "message") != "message":
+    if is_unasked_output(item):
+        return "output" if isinstance(item["output"], str) else "outputs"
+    if (
+        "role" in item
+        and item.get("type") != AGENT_MESSAGE
+        and (item.get("type") or "message") != "message"
+    ):
         return "item"
     return (
         "list" if isinstance(item.get("content"), list) else arguments_style(item.get("arguments"))
@@ -138,6 +164,9 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     """The item that such parts usually came from."""
     role, parts = message["role"], message["parts"]
     first = parts[0] if len(parts) == 1 else {"type": ""}
+    if style in ("output", "outputs"):
+        said = build_message(message, "list" if style == "outputs" else None)
+        return {"type": "function_call_output", "output": said.get("content")}
     if first["type"] == "tool_call":
         return _call_item(first, first["tool_call_id"], first["input"], style)
     if first["type"] == "tool_result":
@@ -160,6 +189,8 @@ def _block(part: Part, role: str) -> Part:
 
 def _call_item(part: Part, call_id: str, value: Any, style: str | None = None) -> dict[str, Any]:
     kind = part.get("item")
+    if kind == TOOL_SEARCH_CALL:
+        return {"type": kind, "call_id": call_id, "arguments": value}
     if kind is not None:
         return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **value}
     item = {"call_id": call_id, "name": part["name"]}
@@ -206,6 +237,8 @@ def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
     if role == SYSTEM and turn.message["role"] == "developer":
         role = "developer"
     original = sole_original(turn.pieces) or {}
+    if original and "role" not in original:
+        return [_request_item(original)]
     item = {**_request_item(original), "role": role} if len(original) > 2 else {"role": role}
     if original and "content" not in original:
         return [item]
