@@ -130,7 +130,8 @@ class Limits:
         async with AsyncExitStack() as calls:
             answer = await calls.enter_async_context(aclosing(call(prompt.body)))
             try:
-                first = await anext(answer, None)
+                while (first := await anext(answer, None)) is not None and not first:
+                    yield first  # An empty piece is a sign of life. The server may still refuse.
             except ApiError as refusal:
                 if (smaller := room.after(refusal, prompt, await self._limit(asker))) is None:
                     raise
@@ -138,7 +139,8 @@ class Limits:
                     if (again := await rebuild(smaller)).body == prompt.body:
                         raise refusal
                     answer = await calls.enter_async_context(aclosing(call(again.body)))
-                    first = await anext(answer, None)
+                    while (first := await anext(answer, None)) is not None and not first:
+                        yield first
                 except ApiError as second:
                     if isinstance(second, Overflow) and second.reply and second is not refusal:
                         # The server has said it twice, so the next request begins with less.

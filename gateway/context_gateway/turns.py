@@ -4,8 +4,8 @@
         async for events in batches:
             ...
 
-Invariants: the first event comes when the model has begun to answer, so an earlier failure has an
-HTTP status. The last event comes when the response is stored.
+Invariants: the first event comes with the first chunk or comment of the model's server, so an
+earlier failure has an HTTP status. The last event comes when the response is stored.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ class Turn:
         return (await self._fitted(place)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
-        """The events of the response, as many at once as there are."""
+        """The events of the response, as many at once as there are; none for a sign of life."""
         started_s, request = time.monotonic(), self._request
         place = await find_place(self._tenant, request, may_assume=request.is_stored)
         self._request = request = await with_loaded_tools(request, place)

@@ -105,8 +105,8 @@ class Upstream:
         return refused if time.monotonic() < until_s else listed_limit(self._models, model)
 
     async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Json], None]:
-        """The chunks of an answer, as many at once as have arrived. Closing the generator cancels
-        the call. Raises `Overflow` and other `ApiError`."""
+        """The chunks of an answer, as many at once as have arrived; none for a comment. Closing the
+        generator cancels the call. Raises `Overflow` and other `ApiError`."""
         streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
         body = aiohttp.BytesPayload(msgspec.json.encode(streamed), content_type="application/json")
         outcome = "cancelled"
@@ -198,7 +198,7 @@ class Upstream:
             for chunk in chunks:
                 if chunk.get("error"):
                     raise self._error(502, {"error": chunk["error"]})
-            if chunks:
+            if chunks or any(line.startswith(b":") for line in lines):
                 yield chunks
 
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:

@@ -14,7 +14,7 @@ from context_gateway.chains.deletions import delete_response
 from context_gateway.chains.places import find_place, find_response, writable_chain
 from context_gateway.protocol.chat_requests import chat_names
 from context_gateway.protocol.chunks import Usage
-from context_gateway.protocol.errors import Json, not_found, unsupported
+from context_gateway.protocol.errors import Json, Overflow, not_found, unsupported
 from context_gateway.protocol.ids import Group, random_text
 from context_gateway.protocol.items import COMPACTION, as_listed
 from context_gateway.protocol.requests import Request, parse_request
@@ -69,14 +69,21 @@ async def _stream(
         await stream.prepare(request)
         await send(first)
         try:
+            has_output = first[-1]["type"] != "response.in_progress"
             async for events in batches:
-                await send(events)
+                has_output |= bool(events)
+                if events or not has_output:  # Codex's idle timeout ignores comments.
+                    await send(events or first[-1:])
+                else:
+                    await stream.write(b": keep-alive\n\n")
         except ConnectionError:
             raise
         except Exception as cause:
             # Some clients take a stream for a success unless it has both events.
             error = as_api_error(cause).body()
-            failure = {"code": "server_error", "message": error["message"]}
+            # Codex retries after any other code.
+            code = error["code"] if isinstance(cause, Overflow) else "server_error"
+            failure = {"code": code, "message": error["message"]}
             failed = {**turn.response, "status": "failed", "error": failure}
             event = {**error, "type": "error", "error": error}
             await send([event, {"type": "response.failed", "response": failed}])
