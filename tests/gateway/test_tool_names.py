@@ -54,3 +54,12 @@ def test_the_library_has_the_same_names():
     window = fit(items, model="gpt-5.5", tools=tools, format="openai")
     assert offered({**window}) == ["production__query", "staging__query"]
     assert window.messages[1]["tool_calls"][0]["function"]["name"] == "staging__query"
+
+
+def test_a_custom_tool_is_a_function_also_under_a_name_of_openai(gateway: Gateway, model: Model):
+    made = {"type": "custom_tool_call", "call_id": "a", "name": "exec", "input": "1"}
+    done = {"type": "custom_tool_call_output", "call_id": "a", "output": "ok"}
+    tools = [{"type": "custom", "name": "exec"}]
+    gateway.ask([user("Go"), made, done], tools=tools, model="gpt-5.5", store=False)
+    [sent] = model.requests[-1]["messages"][1]["tool_calls"]
+    assert sent["function"] == {"name": "exec", "arguments": '{"input":"1"}'}

@@ -56,6 +56,8 @@ class ModelRules(msgspec.Struct, frozen=True):
     """The first message must be a user's."""
     is_openai: bool = True
     """What only OpenAI has is known: the role `developer` and custom tools."""
+    custom_calls: bool = True
+    """False if the request defines all its tools as functions."""
     late_results: bool = False
     """A call whose first result says `status: "running"` takes further ones, where they come."""
     reasoning_field: str = ""

@@ -301,6 +301,9 @@ def begin(
     of_tools = write_tools(tools, format, omitted) if tools and rules.tools else {}
     if format == "bedrock" and tools is not None and not of_tools:  # Calls need a `toolConfig`.
         target = target._replace(rules=replace(rules, tools=False))
+    kinds = [tool.get("type") for tool in of_tools.get("tools", ())] if format == "openai" else []
+    if kinds and "custom" not in kinds:
+        target = target._replace(rules=replace(rules, custom_calls=False))
     if format == "anthropic" and tools is not None:
         names = [tool.get("name") for tool in of_tools.get("tools", ())]
         repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.

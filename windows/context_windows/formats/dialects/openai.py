@@ -542,7 +542,7 @@ def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, 
             )
             own["function"] = {**function, "arguments": arguments_text(call.value)}
         return own
-    if rules.is_openai and is_custom and isinstance(call.value, str):
+    if rules.is_openai and rules.custom_calls and is_custom and isinstance(call.value, str):
         target = {"name": call.name, "input": call.value}
         return {"id": call.call_id, "type": "custom", "custom": target}
     if is_custom:
