@@ -86,6 +86,8 @@ async def test_a_quote_names_its_chat_its_date_and_its_speaker(tmp_path: Path) -
         ({"user": "ben"}, {}),
         ({"memory": False}, {}),
         ({}, {"memory": False}),
+        ({"memory": "false"}, {}),
+        ({}, {"memory": "false"}),
         ({"user": ""}, {"user": ""}),
         ({"user": None}, {"user": None}),
         ({"user": 0}, {"user": "0e12"}),

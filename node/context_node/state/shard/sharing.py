@@ -12,7 +12,8 @@ import msgspec
 from context_node.state.shard.index_terms import scalar_text
 
 OPT_OUT_KEY: Final = "memory"
-"""A context whose metadata has `false` here neither shares nor gets quotes."""
+"""A context whose metadata has `false` here neither shares nor gets quotes. The text "false" counts
+too, because the metadata of OpenAI's API has only strings."""
 
 TITLE_CHARS_MAX: Final = 200
 
@@ -66,7 +67,8 @@ def scope_value(metadata: bytes, key: str) -> str | None:
     """The value by which a context belongs to a scope: a text that is not empty, or a number. None
     if it has no such value, or stays out."""
     fields = _fields(metadata)
-    if fields.get(OPT_OUT_KEY) is False or type(value := fields.get(key)) not in (str, int, float):
+    stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false"
+    if stays_out or type(value := fields.get(key)) not in (str, int, float):
         return None
     return scalar_text(value) or None
 
