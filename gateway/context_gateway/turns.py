@@ -17,13 +17,7 @@ from functools import partial
 
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Record
-from context_gateway.chains.places import (
-    Place,
-    find_place,
-    previous_not_found,
-    with_loaded_tools,
-    writable_chain,
-)
+from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
@@ -139,7 +133,7 @@ class Turn:
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
         """Returns whether the chain is a new one."""
         assert self._tenant is not None
-        chain, is_new = await writable_chain(self._tenant, place)
+        chain, is_new = await writes.writable_chain(self._tenant, place)
         settings = self._window_settings()
         if is_new:
             on_failure.push_async_callback(_purge, chain)

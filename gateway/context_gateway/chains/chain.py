@@ -78,6 +78,13 @@ class Chain:
         found: Json = await self.tenant.store.request("GET", self.path + path, query=query)
         return found
 
+    async def metadata(self) -> Json:
+        """Empty if there is no such context."""
+        try:
+            return dict((await self.get())["metadata"])
+        except NotFound:
+            return {}
+
     async def forks(self) -> list[ContextInfo]:
         """The chains that began at a response of this conversation."""
         wanted = {"forked_from": self.tenant.prefix + self.id}

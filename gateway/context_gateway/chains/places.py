@@ -6,19 +6,13 @@ A request names its place by `conversation`, by `previous_response_id`, by an it
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from context_gateway.chains.chain import Chain, Record, Stored, stored_response
 from context_gateway.chains.tenants import Known, Tenant
+from context_gateway.chains.users import are_different, missing_metadata, other_user, user_of
 from context_gateway.protocol.errors import ApiError, Json, needs_store, not_found
-from context_gateway.protocol.ids import (
-    Group,
-    digest_text,
-    group_of,
-    is_chain,
-    new_chain,
-    random_text,
-)
+from context_gateway.protocol.ids import Group, digest_text, group_of, is_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
     COMPACTION,
@@ -51,29 +45,44 @@ class Place:
     """The parent was not looked up, as it is the response of this. It may be deleted by now."""
     may_have_tools: bool = False
     """Whether stored items may have loaded tools."""
+    metadata: Json = field(default_factory=dict)
+    """The fields that the request adds to an existing chat."""
 
 
 async def find_place(tenant: Tenant | None, request: Request, *, may_assume: bool = False) -> Place:
-    """Raises `ApiError` if the request names something that this tenant does not have. With
-    `may_assume`, the caller checks `Place.assumed`."""
-    previous, items = request.body.previous_response_id, request.items
+    """Raises `ApiError` if the request names something that this tenant does not have, or a chat
+    of another user. With `may_assume`, the caller checks `Place.assumed`."""
+    param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
-        return Place(None, 0, envelopes_first(items), random_text())
+        return Place(None, 0, envelopes_first(request.items), random_text())
     if tenant is None:
-        raise needs_store("previous_response_id" if previous else "input")
+        raise needs_store(param)
+    place = await _named_place(tenant, request, may_assume=may_assume)
+    user, missing = request.user, {}
+    has_references = any(item["type"] == REFERENCE for item in place.items)
+    if place.chain is not None and (user or request.is_private or has_references):
+        metadata = await place.chain.metadata()
+        if are_different(user, user_of(metadata)):
+            raise other_user("conversation" if request.conversation else param)
+        user, missing = user or user_of(metadata), missing_metadata(request, metadata)
+    return replace(place, items=await resolved(tenant, place.items, user), metadata=missing)
+
+
+async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) -> Place:
+    """Its items still have their references."""
+    previous, items = request.body.previous_response_id, request.items
     digests = prefix_digests(request.conversation or previous or "", items)
     chain, stored, parent_seq = None, None, 0
     if may_assume and (group := group_of(previous)):
         chain = Chain(tenant, group.chain)
         if (known := chain.known) is not None and known.response_id == previous:
-            items = await resolved(tenant, items)
             return Place(chain, known.seq, items, digest_text(digests[-1]), assumed=known)
     last = None
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")
         last = stored_response(newest := await chain.newest())
         parent_seq, items = newest["seq"] if newest else 0, _without_repeats(newest, items, digests)
-    elif anchor := None if previous else await _find_anchor(tenant, items, digests):
+    elif anchor := None if previous else await _find_anchor(tenant, items, digests, request.user):
         chain, stored, items = anchor
     else:
         marks = [at for at, item in enumerate(items) if item["type"] == COMPACTION]
@@ -84,7 +93,6 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
             previous, items = items[marks[-1]]["encrypted_content"], rules + items[marks[-1] + 1 :]
         if previous:
             chain, stored = await _find_previous(tenant, previous)
-    items = await resolved(tenant, items)
     if stored is None:
         has_tools = last.record.may_have_tools if last else parent_seq > 0
         return Place(chain, parent_seq, items, digest_text(digests[-1]), may_have_tools=has_tools)
@@ -101,20 +109,15 @@ async def with_loaded_tools(request: Request, place: Place) -> Request:
     return request.with_loaded(loaded) if loaded else request
 
 
-async def resolved(tenant: Tenant, items: Sequence[Json]) -> list[Json]:
-    """The items with the stored ones in place of references. Raises `ApiError`."""
+async def resolved(tenant: Tenant, items: Sequence[Json], user: str | None) -> list[Json]:
+    """The items with the stored ones in place of references, for a chat of this user. Raises
+    `ApiError`."""
+    groups = [group_of(item["id"]) for item in items if user and item["type"] == REFERENCE]
+    for name in {group.chain for group in groups if group is not None}:
+        if are_different(user, user_of(await Chain(tenant, name).metadata())):
+            raise other_user("input")
     found = [await _resolved(tenant, item) for item in items if item["type"] != COMPACTION]
     return envelopes_first(found)
-
-
-async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:
-    """The chain for the response, and whether it is a new one."""
-    if place.chain is not None and not place.needs_fork:
-        return place.chain, False
-    chain = Chain(tenant, new_chain())
-    if place.chain is not None:
-        await place.chain.context.fork(place.parent_seq, id=chain.id)
-    return chain, True
 
 
 async def find_conversation(tenant: Tenant, name: str, param: str | None = None) -> Chain:
@@ -169,9 +172,10 @@ def _without_repeats(newest: Json | None, items: list[Json], digests: list[bytes
 
 
 async def _find_anchor(
-    tenant: Tenant, items: list[Json], digests: list[bytes]
+    tenant: Tenant, items: list[Json], digests: list[bytes], user: str | None
 ) -> tuple[Chain, Stored, list[Json]] | None:
-    """The last response of a history up to which nothing was changed, and the items after it."""
+    """The last response of a history up to which nothing was changed, and the items after it. None
+    if its chat is another user's."""
     positions: defaultdict[Group, list[int]] = defaultdict(list)
     for position, item in enumerate(items):
         if item["type"] == COMPACTION:
@@ -184,6 +188,8 @@ async def _find_anchor(
             continue
         found = await find_response(tenant, group.response_id)
         if found is not None and _is_unchanged([items[at] for at in own], found[1].record):
+            if user and are_different(user, user_of(await found[0].metadata())):
+                return None
             return *found, [items[at] for at in range(own[0], len(items)) if at not in own]
         if not (left := left - 1):
             break

@@ -16,9 +16,10 @@ import msgspec
 
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place
-from context_gateway.chains.tenants import Known
+from context_gateway.chains.tenants import Known, Tenant
+from context_gateway.chains.users import USER, are_different, other_user, user_of
 from context_gateway.protocol.errors import ApiError, Json
-from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
+from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, new_chain, random_text
 from context_gateway.protocol.items import FORMAT
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
@@ -39,13 +40,37 @@ class Opened:
     items: Sequence[Json]
 
 
-async def configure(chain: Chain, members: Json, before: Json | None = None) -> None:
+async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:
+    """The chain for the response, and whether it is a new one. Raises `ApiError`."""
+    if place.chain is not None and not place.needs_fork:
+        await _add_metadata(place.chain, place.metadata)
+        return place.chain, False
+    chain = Chain(tenant, new_chain())
+    if place.chain is not None:
+        await place.chain.context.fork(place.parent_seq, id=chain.id)
+        await _add_metadata(chain, place.metadata)
+    return chain, True
+
+
+async def _add_metadata(chain: Chain, fields: Json) -> None:
+    if USER in fields:
+        # Of two users who come at once, the store keeps the first.
+        present = (await change(chain, {"default_metadata": {USER: fields[USER]}}))["metadata"]
+        if are_different(fields[USER], user_of(present)):
+            raise other_user("user")
+        fields = {name: value for name, value in fields.items() if present.get(name) != value}
+    if fields:
+        await chain.tenant.store.request("PATCH", f"{chain.path}/metadata", {"metadata": fields})
+
+
+async def configure(chain: Chain, members: Json, before: Json | None = None) -> Json:
     """Create the context, or change these members of the one that `before` describes. Raises
-    `NotFound` if that is purged."""
+    `NotFound` if that is purged. Returns its description."""
     info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=random_text(20))
     if before is not None and info["created_at"] != before["created_at"]:
         await chain.context.delete(purge=True)  # The PUT has created it again.
         raise NotFound("The chat is deleted.")
+    return info
 
 
 async def update_forks(chain: Chain, old: Json, new: Json) -> None:
@@ -59,11 +84,11 @@ async def update_forks(chain: Chain, old: Json, new: Json) -> None:
                 await chain.tenant.store.request("PATCH", path, {"metadata": patch})
 
 
-async def change(chain: Chain, members: Json) -> None:
-    """Change members of a context. Raises `NotFound` and `Deleted`."""
+async def change(chain: Chain, members: Json) -> Json:
+    """Change members of a context, and return its description. Raises `NotFound` and `Deleted`."""
     if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
         raise Deleted("The context is deleted.")
-    await configure(chain, members, info)
+    return await configure(chain, members, info)
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:

@@ -95,6 +95,16 @@ class Request:
         is_named = any(item["type"] in (REFERENCE, COMPACTION) for item in self.items)
         return is_named or bool(self.conversation or self.body.previous_response_id)
 
+    @property
+    def user(self) -> str | None:
+        body = self.body
+        return body.user or (body.metadata or {}).get("user") or body.safety_identifier or None
+
+    @property
+    def is_private(self) -> bool:
+        """Whether its chat must stay out of recall."""
+        return (self.body.metadata or {}).get("memory") == "false"
+
     def with_loaded(self, loaded: list[Any]) -> "Request":
         """With the tools that all items of its chat have loaded. Raises `ApiError`."""
         choice, tools = _parse_tools(self.body, loaded)
@@ -102,8 +112,10 @@ class Request:
 
     def chat_metadata(self) -> Json:
         """For the context of a new chain."""
-        user = self.body.user or self.body.safety_identifier
-        return {**(self.body.metadata or {}), **({"user": user} if user else {})}
+        given = {
+            name: value for name, value in (self.body.metadata or {}).items() if name != "user"
+        }
+        return given | ({"user": self.user} if self.user else {})
 
     def options(self, *, has_tools: bool) -> Json:
         """The members of the request to the model, except its input and its size."""

@@ -10,6 +10,7 @@ from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.deletions import erase_with_copies
 from context_gateway.chains.places import describe_conversation, find_conversation, resolved
+from context_gateway.chains.users import MEMORY, USER, user_of
 from context_gateway.protocol.errors import Json, invalid, not_found
 from context_gateway.protocol.ids import new_chain
 from context_gateway.protocol.items import as_listed, parse_items
@@ -28,7 +29,8 @@ class Body(msgspec.Struct):
 @routes.post("/v1/conversations")
 async def create(request: web.Request) -> web.Response:
     body, chain = decode(await request.read(), Body), Chain(request[TENANT], new_chain())
-    items, policy = await _items(request, body), request.app[SERVICES].settings.policy_member()
+    items = await _items(request, body, body.metadata or {})
+    policy = request.app[SERVICES].settings.policy_member()
     await writes.configure(chain, {"metadata": body.metadata or {}, **policy})
     try:
         if items:
@@ -48,8 +50,11 @@ async def retrieve(request: web.Request) -> web.Response:
 async def update(request: web.Request) -> web.Response:
     body = decode(await request.read(), Body)
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
-    await writes.update_forks(chain, info["metadata"], body.metadata or {})
-    await writes.configure(chain, {"metadata": body.metadata or {}}, info)
+    # Requests for responses may have set these, and an app that renames a chat must not undo that.
+    kept = {name: info["metadata"][name] for name in (USER, MEMORY) if name in info["metadata"]}
+    metadata = kept | (body.metadata or {})
+    await writes.update_forks(chain, info["metadata"], metadata)
+    await writes.configure(chain, {"metadata": metadata}, info)
     return _described(chain, await chain.get())
 
 
@@ -62,9 +67,11 @@ async def delete(request: web.Request) -> web.Response:
 
 @routes.post("/v1/conversations/{id}/items")
 async def add_items(request: web.Request) -> web.Response:
-    if not (items := await _items(request, decode(await request.read(), Body))):
+    body = decode(await request.read(), Body)
+    chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
+    if not (items := await _items(request, body, info["metadata"])):
         raise invalid("items must have at least one item.", "items")
-    return respond(item_list(await writes.add_items(await _find(request), items)))
+    return respond(item_list(await writes.add_items(chain, items)))
 
 
 @routes.get("/v1/conversations/{id}/items")
@@ -88,8 +95,8 @@ async def delete_item(request: web.Request) -> web.Response:
     return _described(chain, await chain.get())
 
 
-async def _items(request: web.Request, body: Body) -> list[Json]:
-    return await resolved(request[TENANT], parse_items(body.items, "items"))
+async def _items(request: web.Request, body: Body, metadata: Json) -> list[Json]:
+    return await resolved(request[TENANT], parse_items(body.items, "items"), user_of(metadata))
 
 
 async def _find(request: web.Request) -> Chain:

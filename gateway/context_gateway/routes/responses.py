@@ -11,7 +11,7 @@ from aiohttp import web
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Stored
 from context_gateway.chains.deletions import delete_response
-from context_gateway.chains.places import find_place, find_response, writable_chain
+from context_gateway.chains.places import find_place, find_response
 from context_gateway.protocol.chat_requests import chat_names
 from context_gateway.protocol.chunks import Usage
 from context_gateway.protocol.errors import Json, Overflow, not_found, unsupported
@@ -111,7 +111,7 @@ async def compact(request: web.Request) -> web.Response:
     if not asked.is_stored:
         raise unsupported("compacting without storing", "Each window fits anyway.", "store")
     place = await find_place(tenant, asked)
-    chain, is_new = await writable_chain(tenant, place)
+    chain, is_new = await writes.writable_chain(tenant, place)
     if is_new:
         policy = request.app[SERVICES].settings.policy_member()
         await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
