@@ -17,13 +17,14 @@ from functools import partial
 
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Record
+from context_gateway.chains.deletions import erase_refused
 from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
 from context_gateway.limits import Asker, Prompt, Room
-from context_gateway.protocol.errors import Json, Overflow, not_found
+from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
@@ -95,6 +96,12 @@ class Turn:
                 await self._commit(output, ended, is_new=is_new)
                 self._record(output, ended)
                 on_failure.pop_all()
+        except ApiError as error:
+            # After other failures the input stays, and the retry finds it.
+            if error.status in (400, 413) and self._stored:
+                with suppress(NotFound, Deleted):  # A new chain is purged by now.
+                    await erase_refused(*self._stored)
+            raise
         except (NotFound, Deleted) as error:
             if isinstance(error, NotFound) and error.code == "policy_not_found":
                 raise
@@ -144,6 +151,7 @@ class Turn:
             if self._named is None and place.chain is None:
                 first["policy"] = chosen_policy(place.items, None, has_tools=bool(self._tools))
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
+            own |= {"instructions": None, "tools": None}  # They must not outlive their response.
             await writes.configure(chain, own | first | self._settings.policy_member())
         self._stored = (
             chain,

@@ -1,10 +1,43 @@
-"""Deletes responses and items for good."""
+"""Deletes conversations, responses and items for good, with what no route would reach then."""
 
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 
 from context_gateway.chains.chain import Chain, Stored, stored_response
+from context_gateway.chains.writes import Opened
+from context_gateway.protocol.ids import INPUT, group_of, is_chain
 from contextstore import NotFound
+
+
+async def delete_conversation(chain: Chain) -> None:
+    """Purge it with the chains that continue its responses. They come first, so that a request
+    that has failed there can be repeated."""
+    await _purge_forks(chain)
+    await chain.context.delete(purge=True)
+    await _purge_forks(chain)  # Another request may have made one since.
+
+
+async def delete_item(chain: Chain, seq: int) -> None:
+    """Erase an item of a conversation; with its last item, also the unanswered questions."""
+    newest = await chain.newest()
+    head_seq = newest["seq"] if newest else 0
+    if not (await chain.items(0, head_seq, head_seq, 1)).has_more:
+        async for message in chain.context.history(branch="all", media="reference"):
+            group = group_of(message.get("id"))
+            if group and group.nonce == INPUT and message["seq"] != seq and message["parts"]:
+                await chain.context.erase_message(message["seq"])
+    await _erase_with_copies(chain, [seq])
+
+
+async def erase_refused(chain: Chain, opened: Opened) -> None:
+    """Erase the input of a refused request, unless an equal request has a response to it."""
+    head_seq = opened.input_seq
+    async with chain.turn:
+        await _forget_instructions(chain)
+        if (await chain.get("/messages", through=head_seq, limit=1))["head_seq"] == head_seq:
+            found = await chain.items(opened.parent_seq, head_seq, head_seq, len(opened.items))
+            for seq, _ in reversed(found.items):  # `commit` checks the last.
+                await chain.context.erase_message(seq)
 
 
 async def delete_response(chain: Chain, stored: Stored) -> None:
@@ -20,10 +53,28 @@ async def delete_response(chain: Chain, stored: Stored) -> None:
         if not await _shares_input(chain, stored, first_output):
             found = await chain.items(record.parent_seq, record.input_seq, stored.seq, 10**6)
             seqs += [seq for seq, _ in found.items]
-    await erase_with_copies(chain, [*seqs, stored.seq])
+    await _forget_instructions(chain)
+    await _erase_with_copies(chain, [*seqs, stored.seq])
 
 
-async def erase_with_copies(chain: Chain, seqs: Sequence[int]) -> None:
+async def _purge_forks(chain: Chain) -> None:
+    for fork in await chain.forks():
+        if is_chain(fork.id):
+            await chain.tenant.store.context(fork.id).delete(purge=True)
+
+
+async def _forget_instructions(chain: Chain) -> None:
+    """The store keeps the settings of the last call, so a call without instructions and tools
+    removes them. The other settings stay, or the window would shrink."""
+    info = await chain.get()
+    kept = {name: info.get(name) for name in ("model", "model_family")}
+    context = chain.tenant.store.context(
+        chain.id, **kept, budget=info["token_budget"], instructions=None, tools=None
+    )
+    await context.window("openai", segments=False)
+
+
+async def _erase_with_copies(chain: Chain, seqs: Sequence[int]) -> None:
     """Erase messages of a chain, and their copies in its forks. The forks come first, so that a
     request that has failed there can be repeated."""
     await _erase_in_forks(chain, seqs)
@@ -44,7 +95,9 @@ async def _has_other_response(chain: Chain, stored: Stored) -> bool:
     messages = chain.context.history(newest_first=True, branch="all", media="reference")
     async with aclosing(messages):
         async for message in messages:
-            if message["seq"] != stored.seq and stored_response(message):
+            other = stored_response(message)
+            # A fork also has copies of its conversation's records.
+            if other and other.seq != stored.seq and "conversation" not in other.record.response:
                 return True
     return False
 

@@ -48,7 +48,12 @@ async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:
     chain = Chain(tenant, new_chain())
     if place.chain is not None:
         await place.chain.context.fork(place.parent_seq, id=chain.id)
-        await _add_metadata(chain, place.metadata)
+        try:
+            await place.chain.get()  # A deletion of the conversation may have missed the fork.
+            await _add_metadata(chain, place.metadata)
+        except (ApiError, NotFound):
+            await chain.context.delete(purge=True)
+            raise
     return chain, True
 
 
@@ -135,6 +140,9 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
         except Conflict as conflict:
             if isinstance(conflict, Deleted):
                 raise
+            if opened.items and await _is_erased(chain, opened.input_seq):
+                text = "The question was erased while the model answered. Send it again."
+                raise ApiError(409, "input_erased", text) from None
             if in_conversation:
                 return await _commit_last(chain, opened, output, record)
             appended = await chain.context.append(messages, parent=opened.input_seq)
@@ -253,6 +261,11 @@ async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) 
 
 async def _lacks_some(chain: Chain, parent_seq: int, input_seq: int, count: int) -> bool:
     return len((await chain.items(parent_seq, input_seq, input_seq, count)).items) < count
+
+
+async def _is_erased(chain: Chain, seq: int) -> bool:
+    page = await chain.context.page(after_seq=seq - 1, limit=1, branch="all", media="reference")
+    return bool(page.erased)
 
 
 async def _read(context: AsyncContext, head_seq: int, budget: int | None) -> Window:

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
-from context_gateway.chains.deletions import erase_with_copies
+from context_gateway.chains.deletions import delete_conversation, delete_item
 from context_gateway.chains.places import describe_conversation, find_conversation, resolved
 from context_gateway.chains.users import MEMORY, USER, user_of
 from context_gateway.protocol.errors import Json, invalid, not_found
@@ -61,7 +61,7 @@ async def update(request: web.Request) -> web.Response:
 @routes.delete("/v1/conversations/{id}")
 async def delete(request: web.Request) -> web.Response:
     chain = await _find(request)
-    await chain.context.delete(purge=True)
+    await delete_conversation(chain)
     return respond({"id": chain.id, "object": "conversation.deleted", "deleted": True})
 
 
@@ -88,10 +88,10 @@ async def retrieve_item(request: web.Request) -> web.Response:
 
 
 @routes.delete("/v1/conversations/{id}/items/{item}")
-async def delete_item(request: web.Request) -> web.Response:
+async def erase_item(request: web.Request) -> web.Response:
     chain = await _find(request)
     seq, _ = await _find_item(request, chain)
-    await erase_with_copies(chain, [seq])
+    await delete_item(chain, seq)
     return _described(chain, await chain.get())
 
 
