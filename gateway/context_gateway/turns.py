@@ -15,17 +15,18 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
-from context_gateway.chains import writes
+from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
 from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
 from context_gateway.chains.recorder import Chat
+from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
 from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
-from context_gateway.protocol.ids import Group, new_chain, random_text
+from context_gateway.protocol.ids import Group, new_chain
 from context_gateway.protocol.items import (
     CALLS,
     FORMAT,
@@ -34,13 +35,14 @@ from context_gateway.protocol.items import (
     without_logprobs,
 )
 from context_gateway.protocol.outputs import Output
+from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
 from context_windows import FittedWindow
 from context_windows.api.settings import ITEMS_MAX
 from context_windows.formats.acceptance import find_rules
 from context_windows.formats.usage import read_counts
-from contextstore import ContextStoreError, Deleted, NotFound
+from contextstore import Conflict, ContextStoreError, Deleted, NotFound
 
 UNANSWERED_RETENTION = "1d"
 """For a new chain until its first response, in case this gateway dies."""
@@ -52,13 +54,20 @@ class Turn:
     `chat_names`. Methods raise `ApiError`, and the errors of the store."""
 
     def __init__(
-        self, services: Services, tenant: Tenant | None, api_key: str, request: Request, names: Json
+        self,
+        services: Services,
+        tenant: Tenant | None,
+        api_key: str,
+        request: Request,
+        names: Json,
+        attempt: Attempt,
     ) -> None:
         self.response: Json = {}
         """As the last event has it."""
         self._services, self._settings, self._tenant = services, services.settings, tenant
         self._request, self._names = request, names
         self._asker = Asker(tenant.prefix if tenant else "", request.model, api_key)
+        self._attempt = attempt if request.is_stored else Attempt()
         self._room = Room()
         self._named: Json | None = None
         """The `named_policy`."""
@@ -79,13 +88,17 @@ class Turn:
         self._request = request = await with_loaded_tools(request, place)
         await self._learn_model()
         try:
+            if earlier := await self._earlier_response(place):
+                self.response = earlier
+                yield replayed_events(earlier)
+                return
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
                 window = self._stored[1].window if self._stored else await self._fitted(place)
                 prompt = await self._prompt(window)
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
-                group = Group(chain_id, place.digest, random_text())
+                group = Group(chain_id, place.digest, self._attempt.nonce())
                 output, events = Output(group, request.tools, request.model), self._begin(group)
                 async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:
@@ -99,7 +112,7 @@ class Turn:
         except ApiError as error:
             # After other failures the input stays, and the retry finds it.
             if error.status in (400, 413) and self._stored:
-                with suppress(NotFound, Deleted):  # A new chain is purged by now.
+                with suppress(NotFound, Deleted):  # A new chain may be purged by now.
                     await erase_refused(*self._stored)
             raise
         except (NotFound, Deleted) as error:
@@ -110,6 +123,14 @@ class Turn:
             raise previous_not_found(request.body.previous_response_id or "") from error
         self.response = {**ended, "output": output.items}
         yield [*events, {"type": f"response.{ended['status']}", "response": self.response}]
+
+    async def _earlier_response(self, place: Place) -> Json | None:
+        """The response to an earlier attempt of this request."""
+        if self._tenant is None or not self._request.is_stored:
+            return None
+        self._attempt = self._attempt.at(self._request, place)
+        keyed = await retries.earlier_response(self._tenant, place, self._attempt)
+        return keyed or await retries.retried_response(place, self._attempt)
 
     async def _learn_model(self) -> None:
         if find_rules("openai", self._settings.model_family or self._request.model).tools:
@@ -138,12 +159,13 @@ class Turn:
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
-        """Returns whether the chain is a new one."""
+        """Returns whether the chain begins with this response."""
         assert self._tenant is not None
-        chain, is_new = await writes.writable_chain(self._tenant, place)
+        chain, is_new = await writes.writable_chain(self._tenant, place, self._attempt)
         settings = self._window_settings()
         if is_new:
-            on_failure.push_async_callback(_purge, chain)
+            if not self._attempt.key:  # With a key, a retry may be using the chain.
+                on_failure.push_async_callback(_purge, chain)
             first = {
                 "default_metadata": self._request.chat_metadata(),
                 "retention": UNANSWERED_RETENTION,
@@ -152,7 +174,8 @@ class Turn:
                 first["policy"] = chosen_policy(place.items, None, has_tools=bool(self._tools))
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
             own |= {"instructions": None, "tools": None}  # They must not outlive their response.
-            await writes.configure(chain, own | first | self._settings.policy_member())
+            members = own | first | self._settings.policy_member()
+            await writes.configure(chain, members, key=self._attempt.nonce())
         self._stored = (
             chain,
             await writes.open_window(chain, place, settings),
@@ -160,7 +183,7 @@ class Turn:
         if self._request.truncation == "disabled" and await chain.has_lost(self._stored[1].window):
             advice = 'This chat has outgrown it before. Use truncation "auto".'
             raise Overflow(advice, self._room.limit)
-        return is_new
+        return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow:
         """The window from the library, for a request that stores nothing."""
@@ -251,9 +274,15 @@ class Turn:
             sent_items=len(self._request.items),
             waits_for_results=any(item["type"] in CALLS for item in output.items),
             may_have_tools=self._request.loads_tools,
+            request=self._attempt.body,
         )
         items = envelopes_first([*map(without_logprobs, output.items)])
-        await writes.commit(chain, opened, items, record)
+        try:
+            await writes.commit(chain, opened, items, record)
+        except Conflict as conflict:
+            if conflict.code != "idempotency_conflict":
+                raise
+            raise retries.answered_twice() from None
 
     def _record(self, output: Output, ended: Json) -> None:
         """Record a history with `store: false`, if the operator wants that."""

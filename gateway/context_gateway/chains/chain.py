@@ -9,7 +9,7 @@ import msgspec
 from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
 from context_gateway.protocol.errors import Json
 from context_gateway.protocol.ids import INPUT, group_of
-from context_gateway.protocol.items import FORMAT
+from context_gateway.protocol.items import FORMAT, as_listed
 from contextstore import ContextInfo, NotFound, Window
 
 RECORD_PART = "data-response"
@@ -32,6 +32,8 @@ class Record(msgspec.Struct, frozen=True):
     waits_for_results: bool
     may_have_tools: bool = True
     """False if no item before it has loaded tools."""
+    request: str = ""
+    """The `Attempt.body` of its request."""
 
     def as_message(self) -> Json:
         # The store searches a part, except its `metadata`.
@@ -77,6 +79,12 @@ class Chain:
     async def get(self, path: str = "", **query: Any) -> Json:
         found: Json = await self.tenant.store.request("GET", self.path + path, query=query)
         return found
+
+    async def exists(self) -> bool:
+        try:
+            return bool(await self.get())
+        except NotFound:
+            return False
 
     async def metadata(self) -> Json:
         """Empty if there is no such context."""
@@ -178,12 +186,13 @@ class Chain:
         reasons = "trigger", "items", "bytes", "configuration"
         return any(each.get("reason") in reasons for each in explained.explanation)
 
-    async def output(self, stored: Stored) -> list[Json]:
-        """The items of a response that are not erased."""
+    async def whole(self, stored: Stored) -> Json:
+        """A response with the items of its output that are not erased."""
         count = len(stored.record.outputs)
         found = await self.items(stored.seq - 1 - count, stored.seq - 1, stored.seq, count)
         by_id = {item["id"]: item for _, item in found.items}  # An envelope may have moved.
-        return [by_id[name] for name in stored.record.outputs if name in by_id]
+        output = [as_listed(by_id[name]) for name in stored.record.outputs if name in by_id]
+        return {**stored.record.response, "output": output}
 
 
 def stored_response(message: Json | None) -> Stored | None:

@@ -113,7 +113,7 @@ async def _store(
             pass  # It was erased, or has other answers before these.
     for number in answers.anchors():
         chain = Chain(tenant, f"chat_{answers.pair(number, scope)}")
-        if await _exists(chain):
+        if await chain.exists():
             await _append(chain, chat, answers, await _count_stored(chain, answers.ids[:count]))
             return chain.id
         if number == count - 1:
@@ -121,13 +121,6 @@ async def _store(
             await _append(chain, chat, answers, 0)
             return chain.id
     return None
-
-
-async def _exists(chain: Chain) -> bool:
-    try:
-        return bool(await chain.get())
-    except NotFound:
-        return False
 
 
 async def _count_stored(chain: Chain, ids: Sequence[str]) -> int:

@@ -16,10 +16,11 @@ import msgspec
 
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place
+from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Known, Tenant
 from context_gateway.chains.users import USER, are_different, other_user, user_of
 from context_gateway.protocol.errors import ApiError, Json
-from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, new_chain, random_text
+from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, random_text
 from context_gateway.protocol.items import FORMAT
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
@@ -40,21 +41,25 @@ class Opened:
     items: Sequence[Json]
 
 
-async def writable_chain(tenant: Tenant, place: Place) -> tuple[Chain, bool]:
-    """The chain for the response, and whether it is a new one. Raises `ApiError`."""
+async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tuple[Chain, bool]:
+    """The chain for the response, and whether the caller must configure it. Raises `ApiError`."""
     if place.chain is not None and not place.needs_fork:
         await _add_metadata(place.chain, place.metadata)
         return place.chain, False
-    chain = Chain(tenant, new_chain())
+    chain = Chain(tenant, attempt.chain_id())
+    is_new = not (attempt.key and await chain.exists())
     if place.chain is not None:
-        await place.chain.context.fork(place.parent_seq, id=chain.id)
+        if is_new:
+            fork = {"seq": place.parent_seq, "id": tenant.prefix + chain.id}
+            path, key = f"{place.chain.path}/fork", f"fork-{attempt.nonce()}"
+            await tenant.store.request("POST", path, fork, key=key)
         try:
             await place.chain.get()  # A deletion of the conversation may have missed the fork.
             await _add_metadata(chain, place.metadata)
         except (ApiError, NotFound):
             await chain.context.delete(purge=True)
             raise
-    return chain, True
+    return chain, is_new
 
 
 async def _add_metadata(chain: Chain, fields: Json) -> None:
@@ -68,10 +73,13 @@ async def _add_metadata(chain: Chain, fields: Json) -> None:
         await chain.tenant.store.request("PATCH", f"{chain.path}/metadata", {"metadata": fields})
 
 
-async def configure(chain: Chain, members: Json, before: Json | None = None) -> Json:
+async def configure(
+    chain: Chain, members: Json, before: Json | None = None, *, key: str = ""
+) -> Json:
     """Create the context, or change these members of the one that `before` describes. Raises
-    `NotFound` if that is purged. Returns its description."""
-    info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=random_text(20))
+    `NotFound` if that is purged. Returns its description. A repeat with a `key` does nothing."""
+    key = key or random_text(20)
+    info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=key)
     if before is not None and info["created_at"] != before["created_at"]:
         await chain.context.delete(purge=True)  # The PUT has created it again.
         raise NotFound("The chat is deleted.")
@@ -180,12 +188,14 @@ async def _erase_originals(chain: Chain, opened: Opened, head_seq: int) -> None:
         await chain.context.erase_message(seq)
 
 
-async def add_items(chain: Chain, items: Sequence[Json]) -> list[Json]:
-    """Append items to a conversation. Returns them with their ids."""
-    batch = named(Group(chain.id, random_text(), ADDED), items)
+async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> list[Json]:
+    """Append items to a conversation, unless an earlier attempt has. Returns them with ids."""
+    batch = named(Group(chain.id, attempt.nonce(), ADDED), items)
     async with chain.turn:
         for _ in range(ATTEMPTS):
             last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
+            if attempt.key and await chain.message(batch[0]["id"], media="reference"):
+                return batch
             try:
                 parent_seq = newest["seq"] if newest else 0
                 await chain.context.append(batch, format=FORMAT, parent=parent_seq, if_seq=last_seq)
@@ -197,7 +207,7 @@ async def add_items(chain: Chain, items: Sequence[Json]) -> list[Json]:
 
 async def add_record(chain: Chain, parent_seq: int, items: Sequence[Json], response: Json) -> None:
     """Store items and a response without output, for which no model was asked."""
-    group = Group(chain.id, random_text(), INPUT)
+    group = Group(chain.id, digest_text(response["id"].encode()), INPUT)
     input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
     record = Record(response, parent_seq, input_seq, {}, len(items), False)
     await chain.context.append(record.as_message(), parent=input_seq)

@@ -8,8 +8,10 @@ from aiohttp import web
 
 import contextstore
 from context_gateway.chains.chain import Chain
+from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.protocol.errors import ApiError, Json, Overflow, invalid, not_found
+from context_gateway.protocol.ids import digest_text
 from context_gateway.protocol.items import as_listed
 from context_gateway.services import Services
 
@@ -38,6 +40,16 @@ def respond(body: Json, status: int = 200) -> web.Response:
     return web.Response(
         body=msgspec.json.encode(body), status=status, content_type="application/json"
     )
+
+
+def attempt_of(request: web.Request) -> Attempt:
+    """Its `body` is still empty."""
+    if TENANT not in request:
+        return Attempt()
+    given = request.headers.get("Idempotency-Key", "")
+    key = f"{request[TENANT].key.id} {given}".encode(errors="surrogateescape")
+    is_retry = request.headers.get("X-Stainless-Retry-Count", "0") != "0"
+    return Attempt(given and digest_text(key), is_retry)
 
 
 def as_api_error(error: Exception) -> ApiError:

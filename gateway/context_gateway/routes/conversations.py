@@ -10,12 +10,12 @@ from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.deletions import delete_conversation, delete_item
 from context_gateway.chains.places import describe_conversation, find_conversation, resolved
+from context_gateway.chains.retries import claim_key
 from context_gateway.chains.users import MEMORY, USER, user_of
 from context_gateway.protocol.errors import Json, invalid, not_found
-from context_gateway.protocol.ids import new_chain
 from context_gateway.protocol.items import as_listed, parse_items
 from context_gateway.protocol.requests import Metadata, decode
-from context_gateway.routes.calls import SERVICES, TENANT, item_list, item_page, respond
+from context_gateway.routes.calls import SERVICES, TENANT, attempt_of, item_list, item_page, respond
 from contextstore import ContextStoreError
 
 routes = web.RouteTableDef()
@@ -28,15 +28,21 @@ class Body(msgspec.Struct):
 
 @routes.post("/v1/conversations")
 async def create(request: web.Request) -> web.Response:
-    body, chain = decode(await request.read(), Body), Chain(request[TENANT], new_chain())
+    body = decode(await request.read(), Body)
+    attempt = attempt_of(request).asking(body)
+    await claim_key(request[TENANT], None, attempt)
+    chain = Chain(request[TENANT], attempt.chain_id())
     items = await _items(request, body, body.metadata or {})
     policy = request.app[SERVICES].settings.policy_member()
-    await writes.configure(chain, {"metadata": body.metadata or {}, **policy})
+    if is_new := not (attempt.key and await chain.exists()):
+        members = {"metadata": body.metadata or {}, **policy}
+        await writes.configure(chain, members, key=attempt.nonce())
     try:
         if items:
-            await writes.add_items(chain, items)
+            await writes.add_items(chain, items, attempt)
     except ContextStoreError:
-        await chain.context.delete(purge=True)
+        if is_new:
+            await chain.context.delete(purge=True)
         raise
     return _described(chain, await chain.get())
 
@@ -71,7 +77,9 @@ async def add_items(request: web.Request) -> web.Response:
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
     if not (items := await _items(request, body, info["metadata"])):
         raise invalid("items must have at least one item.", "items")
-    return respond(item_list(await writes.add_items(chain, items)))
+    attempt = attempt_of(request).asking(chain.id, body)
+    await claim_key(request[TENANT], chain, attempt)
+    return respond(item_list(await writes.add_items(chain, items, attempt)))
 
 
 @routes.get("/v1/conversations/{id}/items")

@@ -12,17 +12,19 @@ from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain, Stored
 from context_gateway.chains.deletions import delete_response
 from context_gateway.chains.places import find_place, find_response
+from context_gateway.chains.retries import earlier_response
 from context_gateway.protocol.chat_requests import chat_names
 from context_gateway.protocol.chunks import Usage
 from context_gateway.protocol.errors import Json, Overflow, not_found, unsupported
-from context_gateway.protocol.ids import Group, random_text
-from context_gateway.protocol.items import COMPACTION, as_listed
+from context_gateway.protocol.ids import Group, group_of
+from context_gateway.protocol.items import COMPACTION
 from context_gateway.protocol.requests import Request, parse_request
 from context_gateway.routes.calls import (
     SERVICES,
     TENANT,
     answering,
     as_api_error,
+    attempt_of,
     bearer_key,
     item_page,
     respond,
@@ -111,17 +113,27 @@ async def compact(request: web.Request) -> web.Response:
     if not asked.is_stored:
         raise unsupported("compacting without storing", "Each window fits anyway.", "store")
     place = await find_place(tenant, asked)
-    chain, is_new = await writes.writable_chain(tenant, place)
+    attempt = attempt_of(request).at(asked, place)
+    attempt = attempt.asking(COMPACTION, attempt.body)
+    if earlier := await earlier_response(tenant, place, attempt):
+        return _compacted(earlier)
+    chain, is_new = await writes.writable_chain(tenant, place, attempt)
     if is_new:
         policy = request.app[SERVICES].settings.policy_member()
         await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
-    group = Group(chain.id, place.digest, random_text())
+    group = Group(chain.id, place.digest, attempt.nonce())
     response = {
         "id": group.response_id,
         "object": "response.compaction",
         "created_at": int(time.time()),
     }
     await writes.add_record(chain, place.parent_seq, place.items, response)
+    return _compacted(response)
+
+
+def _compacted(response: Json) -> web.Response:
+    group = group_of(response["id"])
+    assert group is not None
     item = {
         "type": COMPACTION,
         "id": group.item_id(COMPACTION, 0),
@@ -135,8 +147,7 @@ async def retrieve(request: web.Request) -> web.Response:
     if request.query.get("stream") == "true":
         raise unsupported("resuming a stream", "Get the response without stream.", "stream")
     chain, stored = await _find(request)
-    output = [as_listed(item) for item in await chain.output(stored)]
-    return respond({**stored.record.response, "output": output})
+    return respond(await chain.whole(stored))
 
 
 @routes.delete("/v1/responses/{id}")
@@ -165,7 +176,14 @@ async def _parse(request: web.Request) -> Request:
 
 def _turn(request: web.Request, asked: Request) -> Turn:
     names = chat_names(msgspec.structs.asdict(asked.body), request.headers)
-    return Turn(request.app[SERVICES], request.get(TENANT), bearer_key(request), asked, names)
+    return Turn(
+        request.app[SERVICES],
+        request.get(TENANT),
+        bearer_key(request),
+        asked,
+        names,
+        attempt_of(request),
+    )
 
 
 async def _find(request: web.Request) -> tuple[Chain, Stored]:

@@ -1,0 +1,101 @@
+"""Recognizes a request that was sent before.
+
+The gateway has no index. With an `Idempotency-Key`, the ids of what a request stores follow from
+the key and the body, so a repeat finds them. As in the store, a key holds within one chat; all
+requests that begin a chat count as one.
+"""
+
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from context_gateway.chains.chain import Chain, stored_response
+from context_gateway.chains.places import Place
+from context_gateway.chains.tenants import Tenant
+from context_gateway.protocol.errors import ApiError, Json
+from context_gateway.protocol.ids import CHAIN_CHARS, Group, digest_text, new_chain, random_text
+from context_gateway.protocol.requests import Request
+from contextstore import Conflict
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """What the headers of a request say about its repeats."""
+
+    key: str = ""
+    """A digest of the API key's id and the idempotency key; empty without the latter."""
+    is_retry: bool = False
+    """OpenAI's SDKs send no key, but count their retries in `X-Stainless-Retry-Count`."""
+    body: str = ""
+    """A digest of what the request asks for."""
+
+    def asking(self, *content: object) -> "Attempt":
+        return replace(self, body=digest_text(msgspec.json.encode(content, order="sorted")))
+
+    def at(self, request: Request, place: Place) -> "Attempt":
+        """A repeat may ask for a stream. The digest of the place spares encoding the input."""
+        options = msgspec.structs.replace(request.body, input=None, stream=None)
+        return self.asking(options, place.digest)
+
+    def chain_id(self) -> str:
+        """For a chain that the request begins."""
+        return f"conv_{(self.key + self.body)[:CHAIN_CHARS]}" if self.key else new_chain()
+
+    def nonce(self) -> str:
+        return digest_text(f"{self.key}{self.body}".encode()) if self.key else random_text()
+
+
+async def claim_key(tenant: Tenant, chain: Chain | None, attempt: Attempt) -> None:
+    """Raises `ApiError` if the key came with another body. Without a `chain`, one begins."""
+    if not attempt.key:
+        return
+    if chain is None:
+        page = await tenant.store.list_page(f"conv_{attempt.key}", status="any", limit=2)
+        if any(each.id != attempt.chain_id() for each in page.contexts):
+            raise _reused("came with another request")
+        return
+    try:
+        # This removes a field that never existed. The store remembers the key with the patch.
+        patch = {"metadata": {f"request-{attempt.body}": None}}
+        await tenant.store.request("PATCH", f"{chain.path}/metadata", patch, key=attempt.key)
+    except Conflict as conflict:
+        if conflict.code != "idempotency_conflict":
+            raise
+        raise _reused("came with another request") from None
+
+
+async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Json | None:
+    """The response that an earlier attempt with this key has stored. Raises `ApiError`."""
+    if not attempt.key:
+        return None
+    await claim_key(tenant, place.chain, attempt)
+    chain = (
+        place.chain if place.chain and not place.needs_fork else Chain(tenant, attempt.chain_id())
+    )
+    message = await chain.message(Group(chain.id, place.digest, attempt.nonce()).response_id)
+    if message is not None and message.get("erased"):
+        raise _reused("belongs to a deleted response")
+    return await chain.whole(stored) if (stored := stored_response(message)) else None
+
+
+async def retried_response(place: Place, attempt: Attempt) -> Json | None:
+    """For a retry without a key: the newest response of its chain, if that answers an equal request
+    behind the same parent. Other requests may only look alike: two users can send the same first
+    question, and a user can say "yes" twice in a conversation."""
+    if attempt.key or not attempt.is_retry or place.chain is None:
+        return None
+    stored = stored_response(await place.chain.newest())
+    if stored is None or "conversation" in stored.record.response:
+        return None
+    is_equal = (stored.record.request, stored.record.parent_seq) == (attempt.body, place.parent_seq)
+    return await place.chain.whole(stored) if is_equal else None
+
+
+def answered_twice() -> ApiError:
+    """The SDKs retry a 409."""
+    text = "Another request with this Idempotency-Key has ended first. Retry to get its response."
+    return ApiError(409, "idempotency_conflict", text)
+
+
+def _reused(reason: str) -> ApiError:
+    return ApiError(400, "idempotency_conflict", f"This Idempotency-Key {reason}. Send a new key.")
