@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { type ContextResponse, listContexts, parseSearch } from "./api.ts";
+import { isGatewayChat } from "./gateway.ts";
 import { addressOf } from "./address.ts";
 import { MatchesEverywhere } from "./search.tsx";
 import { count, day, nameOf } from "./words.ts";
@@ -136,7 +137,9 @@ function Entry({ context, isChosen }: { context: ContextResponse; isChosen: bool
       <time dateTime={time}>{ago(time)}</time>
       {name !== id && <span title={id}>{id}</span>}
       <span>
-        {count(last_seq, "message")} · window {Math.ceil((100 * used_tokens) / token_budget)} %
+        {/* In a chat of the gateway, that number includes the records of responses. */}
+        {!isGatewayChat(id) && `${count(last_seq, "message")} · `}
+        window {Math.ceil((100 * used_tokens) / token_budget)} %
       </span>
     </a>
   );

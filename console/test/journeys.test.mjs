@@ -56,6 +56,23 @@ test("why did the model forget the booking number", async () => {
   assert.deepEqual(page.problems, []);
 });
 
+test("a chat of the gateway has no records of responses and no advice", async () => {
+  const id = `conv_${"a".repeat(14)}`;
+  await node.call("PUT", `/contexts/${id}`, { model: "gpt-4o", token_budget: 10_000_000 });
+  for (const turn of ["1", "2"]) {
+    const parts = [{ type: "data-response", metadata: {} }];
+    const record = { id: `resp_${turn.repeat(30)}`, role: "assistant", parts };
+    const messages = [text("user", "Hi").message, text("assistant", "Hello").message, record];
+    await node.call("POST", `/contexts/${id}/messages`, { messages });
+  }
+  const page = await open(browser, node.url);
+  await find(page, id);
+  await page.getByText("The model gets all 4 messages").waitFor();
+  assert.equal(await page.locator("article").count(), 4);
+  assert.doesNotMatch(await page.locator("body").innerText(), /6 messages|token_budget/);
+  await node.call("DELETE", `/contexts/${id}?purge=true`);
+});
+
 test("what did the model see when it answered", async () => {
   const page = await open(browser, node.url);
   await find(page, "sample-trip");

@@ -1,6 +1,7 @@
 /** What became of the messages, in words. */
 
 import type { Explained, Item, Message, WindowResponse } from "../api.ts";
+import { isRecord } from "../gateway.ts";
 
 export interface Range {
   from: number;
@@ -60,6 +61,7 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
   const states = window.explanation ?? [];
   let index = 0;
   for (const message of messages) {
+    if (isRecord(message)) continue;
     while (states[index] && states[index]!.to_seq < message.seq) index += 1;
     const found = states[index];
     const last = ranges.at(-1);
@@ -118,9 +120,12 @@ function whyOf({ state, reason = "" }: Explained): string {
 export const titleOf = ({ from, state, to }: Range) =>
   from === to ? TITLES[state].replace("these", "this") : TITLES[state];
 
-/** The number of messages on the branch of a window. */
-export function branchLength({ explanation = [], last_seq }: WindowResponse): number {
-  const others = explanation.filter(({ state }) => state === "other_branch");
+/** The number of messages on the branch of a window. Records of responses are blank. */
+export function branchLength(window: WindowResponse, hasRecords: boolean): number {
+  const { explanation = [], last_seq } = window;
+  const others = explanation.filter(
+    ({ state }) => state === "other_branch" || (hasRecords && state === "blank"),
+  );
   return others.reduce((left, { from_seq, to_seq }) => left - (to_seq - from_seq + 1), last_seq);
 }
 

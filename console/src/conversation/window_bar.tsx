@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 
 import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
 import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
+import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
 import { Listed, recalledCount, SharedNotes } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
@@ -29,7 +30,8 @@ interface Props {
 
 export function WindowBar({ context, window, version, onVersion }: Props) {
   const { token_budget, used_tokens } = window;
-  const length = branchLength(window);
+  const isOfGateway = isGatewayChat(context.id);
+  const length = branchLength(window, isOfGateway);
   const seen = window.messages.filter(({ seq }) => seq !== null).length;
   const all = length === 1 ? "the only message" : `all ${count(length, "message")}`;
   const share = seen < length ? `${number(seen)} of ${count(length, "message")}` : all;
@@ -53,11 +55,12 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
           <span class="unwell">. The last summary failed: {compaction.last_error}</span>
         )}
       </p>
-      {context.warnings?.map((warning) => (
-        <p key={warning} class="setting">
-          {warning}
-        </p>
-      ))}
+      {!isOfGateway &&
+        context.warnings?.map((warning) => (
+          <p key={warning} class="setting">
+            {warning}
+          </p>
+        ))}
       {(["instructions", "tools"] as const).map(
         (name) =>
           Boolean(window[`${name}_tokens`]) && (
