@@ -39,7 +39,7 @@ OpenAI's, they are those of TGI, Together, Mistral and Z.ai, and of proxies to C
 OWN_CALL_ID_CHARS_MAX = 64
 """A longer id of a call carries a signature, which the model wants back."""
 
-_JSON_STRING = re.compile(r'(?s)"(?:[^"\\]++|\\.)*+"?')
+_JSON_STRING = re.compile(r'(?s)"(?>[^"\\]++|\\.)*+"?')
 
 _TEXT_EVENTS = {
     "output_text": ("response.content_part", "response.output_text", "text"),
