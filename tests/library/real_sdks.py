@@ -15,8 +15,11 @@ from pathlib import Path
 
 from anthropic.types import Message
 from google.genai import types
-from langchain_core.messages import AIMessage, HumanMessage, ToolMessage, convert_to_messages
+from langchain_core.messages import AIMessage, HumanMessage, ToolMessage, messages_from_dict
+from langchain_core.tools import tool
+from openai import NOT_GIVEN
 from openai.types.chat import ChatCompletion
+from pydantic import BaseModel
 
 from context_windows import fit
 
@@ -72,7 +75,7 @@ def check_objects() -> None:
         [
             HumanMessage("Where?"),
             AIMessage("", tool_calls=[{"id": "c1", "name": "find", "args": {"id": 7}}]),
-            ToolMessage("Here", tool_call_id="c1"),
+            ToolMessage("Here", tool_call_id="c1", artifact=object()),
         ],
     ):
         first, call, last = fit(history, model="gpt-5.2").messages
@@ -80,10 +83,29 @@ def check_objects() -> None:
         for content in fit(history, model="gemini-3-pro-preview", format="gemini").messages:
             types.Content.model_validate(content)
         assert (
-            len(convert_to_messages(fit(history, model="gpt-5.2", format="langchain").messages))
-            == 3
+            len(messages_from_dict(fit(history, model="gpt-5.2", format="langchain").messages)) == 3
         )
+
+
+def check_tools() -> None:
+    @tool
+    def weather(city: str) -> str:
+        """Look outside."""
+        return city
+
+    class Weather(BaseModel):
+        """Look outside."""
+
+        city: str
+
+    question = {"role": "user", "content": "Rain?"}
+    for each in fit([question], model="gpt-5.2", tools=[weather, Weather])["tools"]:
+        assert each["function"]["description"] == "Look outside."
+        assert each["function"]["parameters"]["required"] == ["city"]
+    blocked = types.GenerateContentResponse(candidates=[types.Candidate(finish_reason="SAFETY")])
+    assert [*fit([question, blocked, question], model="gpt-5.2", tools=NOT_GIVEN)] == ["messages"]
 
 
 run_page(Path(sys.argv[1]).read_text("utf-8"))
 check_objects()
+check_tools()

@@ -2,9 +2,11 @@
 
 import copy
 import json
+import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -226,6 +228,26 @@ def test_objects_and_whole_responses_are_messages() -> None:
     window = fit(iter(history), model=MODEL)
     assert window.messages == [HELLO, answer] * 4
     assert [(each["index"], each["seq"]) for each in window.omitted] == [(6, 9)]
+
+
+def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.row_factory = sqlite3.Row
+        rows = database.execute("SELECT 'user' role, 'Hello' content, NULL ip").fetchall()
+    assert fit(rows, model=MODEL).messages[0]["content"] == "Hello"
+    with pytest.warns(FitWarning, match=r"messages\[1\] has fields that no format has: ip\."):
+        fit([HELLO, {**HELLO, "ip": "192.0.2.1"}], model=MODEL)
+    with pytest.warns(FitWarning, match=r"messages\[1\] has the role 'ai'"):
+        fit([HELLO, {"role": "ai", "content": "Hi"}], model=MODEL)
+    with pytest.raises(InvalidRequest, match="is bytes; decode it"):
+        fit([{**HELLO, "content": b"Hello"}], model=MODEL)
+    with pytest.raises(InvalidRequest, match="is of type tuple"):
+        fit([("user", "Hello")], model=MODEL)
+
+
+def test_a_whole_response_can_be_hidden() -> None:
+    answer = {"choices": [{"message": {"role": "assistant", "content": "Hi"}}], "hidden": True}
+    assert fit([HELLO, answer], model=MODEL).messages == [HELLO]
 
 
 def test_half_a_surrogate_pair_in_a_result_ends_no_chat() -> None:

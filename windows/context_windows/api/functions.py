@@ -6,13 +6,15 @@ from typing import Any
 
 from context_windows.api.cache import CACHE, Cache
 from context_windows.api.results import FittedWindow
+from context_windows.api.rows import row_warnings
+from context_windows.api.sdk_objects import list_elements
 from context_windows.api.settings import UNLIMITED, read_settings
 from context_windows.api.windows import fitted_window
 
 
 class FitWarning(UserWarning):
-    """A window may be too large for its model: it is above its budget, or the budget is in
-    doubt."""
+    """A window is above its budget, the budget is in doubt, or a message has an unknown field or
+    role."""
 
 
 def fit(
@@ -47,7 +49,8 @@ def fit(
         policy: What leaves the window: `last_n`, `agent`, `semantic` or `manual`. With options, and
             for `skip_parts`: `{"strategy": "agent", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
-            `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`.
+            `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`. Pass LangChain's
+            messages through its `messages_from_dict`.
         instructions: The system prompt, as a text or a list of text blocks. System messages at the
             beginning of the history stay too.
         tools: The definitions of the tools, in the format of any SDK.
@@ -83,7 +86,10 @@ def fit(
         target_ratio=target_ratio,
         images_max=images_max,
     )
-    window = fitted_window(messages, settings, cache)
+    elements = list_elements(messages)
+    doubts = [*row_warnings(elements)]
+    window = fitted_window(elements, settings, cache)
+    window.warnings += doubts
     for text in window.warnings:
         warnings.warn(text, FitWarning, stacklevel=2)
     return window

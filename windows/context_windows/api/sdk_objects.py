@@ -2,7 +2,7 @@
 
 import json
 from base64 import b64decode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -20,9 +20,9 @@ class GivenMessage(NamedTuple):
     """Of the element of the caller's list that has it. A response may have several messages."""
 
 
-def given_messages(messages: Iterable[Any]) -> list[GivenMessage]:
-    """The messages in a caller's list. Its elements are dictionaries, messages and whole responses
-    of any SDK, or lists of them. Raises `InvalidRequest`."""
+def list_elements(messages: Iterable[Any]) -> list[Any]:
+    """The elements of a caller's list, with the rows of a database as dictionaries. Raises
+    `InvalidRequest`."""
     is_single = isinstance(messages, str | bytes | Mapping) or hasattr(messages, "model_dump")
     if is_single or not isinstance(messages, Iterable):
         raise InvalidRequest(
@@ -30,9 +30,15 @@ def given_messages(messages: Iterable[Any]) -> list[GivenMessage]:
             ' [{"role": "user", "content": "Hello"}].',
             field="messages",
         )
+    return [each if type(each) is dict else _as_row(each) for each in messages]
+
+
+def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
+    """The messages in `list_elements`. Those are dictionaries, messages and whole responses of any
+    SDK, or lists of them. Raises `InvalidRequest`."""
     return [
         GivenMessage(to_json(message, field), position)
-        for position, element in enumerate(messages)
+        for position, element in enumerate(elements)
         for field in [f"messages[{position}]"]
         for message in _messages_in(element, field)
     ]
@@ -65,8 +71,14 @@ def with_bytes(value: Any, name: str = "") -> Any:
     return value
 
 
+def _as_row(element: Any) -> Any:
+    if callable(as_dict := getattr(element, "_asdict", None)):
+        return as_dict()
+    return dict(element) if callable(getattr(element, "keys", None)) else element
+
+
 def _messages_in(element: Any, field: str) -> Iterator[Any]:
-    if isinstance(element, list | tuple):
+    if isinstance(element, list | tuple) and not any(isinstance(each, str) for each in element):
         for each in element:
             yield from _messages_in(each, field)
         return
@@ -82,13 +94,20 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
         )
     if "role" in value:
         yield value
-    elif "choices" in value:  # OpenAI Chat Completions
+    else:
+        marks = {name: value[name] for name in ("pinned", "hidden") if name in value}
+        yield from (message | marks for message in _answers_in(value, field))
+
+
+def _answers_in(value: dict[str, Any], field: str) -> Iterator[Any]:
+    """The messages of a whole response. Anything else is one itself."""
+    if "choices" in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
         message = {**_first(value, "choices", "message", field), "role": "assistant"}
         yield _with_model(message, value.get("model"))
-    elif "candidates" in value:  # Gemini, whose answer without a word has no parts
+    elif "candidates" in value:  # Gemini, whose empty or blocked answer has no parts
         message = _first(value, "candidates", "content", field)
-        message = {**message, "parts": message.get("parts") or [{"text": ""}]}
+        message = {"role": "model", **message, "parts": message.get("parts") or [{"text": ""}]}
         yield _with_model(message, value.get("model_version") or value.get("modelVersion"))
     elif "stopReason" in value:  # Bedrock
         message = object_or_empty(object_or_empty(value.get("output")).get("message"))
@@ -104,6 +123,8 @@ def _first(response: dict[str, Any], options: str, member: str, field: str) -> d
     match msgspec.json.decode(to_json(response[options], field)):
         case [dict(chosen), *_] if isinstance(message := chosen.get(member), dict):
             return message
+        case [dict(), *_] if options == "candidates":
+            return {}
     raise InvalidRequest(f"{field} has no message in {options}[0].{member}.", field=field)
 
 
@@ -116,9 +137,16 @@ def _with_model(message: dict[str, Any], model: Any) -> dict[str, Any]:
 
 def _opened(value: Any) -> Any:
     """An object as a value that msgspec can encode. Raises `TypeError`."""
+    if type(value).__name__ in ("NotGiven", "Omit"):
+        return None
+    if isinstance(value, type) and hasattr(value, "model_json_schema"):  # a Pydantic class
+        return _tool(value.__name__, value.__doc__, value)
+    if hasattr(value, "tool_call_schema"):  # LangChain's
+        return _tool(value.name, value.description, value.tool_call_schema)
     if callable(dump := getattr(value, "model_dump", None)):
         if hasattr(value, "response_metadata"):
-            return {"type": value.type, "data": dump()}  # as LangChain's `message_to_dict`
+            # As LangChain's `message_to_dict`. An artifact is any object, which no model gets.
+            return {"type": value.type, "data": dump(exclude={"artifact"})}
         return dump(mode="json")
     if isinstance(value, Mapping):
         return dict(value)
@@ -128,6 +156,13 @@ def _opened(value: Any) -> Any:
         if callable(dump := getattr(value, name, None)):
             return dump()
     return msgspec.to_builtins(value)
+
+
+def _tool(name: str, description: str | None, schema: Any) -> dict[str, Any]:
+    schema = schema if isinstance(schema, dict) else schema.model_json_schema()
+    parameters = {key: schema[key] for key in schema if key not in ("title", "description")}
+    function = {"name": name, "description": description or "", "parameters": parameters}
+    return {"type": "function", "function": function}
 
 
 _encode = msgspec.json.Encoder(enc_hook=_opened).encode

@@ -5,7 +5,7 @@ A window is found by a hash over all messages so far, so an edit of an earlier m
 the windows behind it. These are then replayed without counting anything again.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from itertools import accumulate
 from typing import Any
@@ -50,7 +50,7 @@ OVER_BUDGET = {
 """What is too large, by `over_budget_reason`."""
 
 
-def fitted_window(messages: Iterable[Any], settings: Settings, cache: Cache) -> FittedWindow:
+def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow:
     """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
     given = _Messages(given_messages(messages), settings, cache)
     keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))

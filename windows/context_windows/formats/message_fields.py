@@ -39,6 +39,13 @@ _MEMBERS = {
 """The fields of a message in each format: the types of openai 3.72.0, anthropic 2.23.0 and
 langchain-core 1.9.5, and what `formats.dialects` reads of other providers."""
 
+KNOWN_FIELDS = frozenset[str]().union(
+    *_MEMBERS.values(),
+    ("cache_control", "prefix", "partial", "images", "thinking_blocks", "provider_specific_fields"),
+    ("tools", "parsed"),
+)
+"""Those of a message in any format, and what compatible servers and proxies add."""
+
 _ITEM_MEMBERS = frozenset(
     {
         *("acknowledged_safety_checks", "action", "actions", "approval_request_id", "approve"),
