@@ -88,7 +88,8 @@ def check_long_chat(model: Model, store: Store, url: str, key: str, *words: str)
     calls = sum("weather" in question for question in questions)
     assert len(answers) == TURNS and all(answers)
     assert (len(model.requests), model.refusals) == (TURNS + calls, 0)
-    assert "Question 0:" not in str(model.said()) and "one short" in model.said()[0][1]
+    assert "Question 0:" in str(model.said()) and "Question 1:" not in str(model.said())
+    assert "one short" in model.said()[0][1]
     [chat] = [store.context(each.id) for each in store.list() if each.id not in before]
     stored = [each for each in chat.history(branch="all") if each["role"] == "user"]
     assert [each["parts"][0]["text"] for each in stored] == questions
