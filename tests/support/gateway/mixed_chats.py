@@ -26,6 +26,8 @@ TENANTS, USERS = ("acme", "other"), ("ana", "ben")
 """A tenant's key has its name and a colon as its prefix."""
 
 _WORD = re.compile(r"\bw\d{4}\b")
+_VALUES = re.compile(r"\[Values from earlier messages[^]]*](?:\\n\w+: w\d{4}(?:, w\d{4})*)*")
+"""The list in which the strategy `agent` keeps the words of calls and results that have left."""
 
 
 @dataclass(eq=False)
@@ -249,8 +251,9 @@ class Chats:
         self._forget([item])
 
     def _check_request(self, rules: str, history: Sequence[Item]) -> None:
-        first, *got = _words(self._model.requests[-1]["messages"])
-        wanted = _kept(history)
+        sent, wanted = json.dumps(self._model.requests[-1]["messages"]), _kept(history)
+        assert {*_words(" ".join(_VALUES.findall(sent)))} <= {*wanted}, sent
+        first, *got = _words(_VALUES.sub("", sent))
         is_short = len(json.dumps([item.sent for item in history])) < FITTING_CHARS
         assert first == rules and got[-1] == wanted[-1], (got, wanted)
         assert got == [word for word in wanted if is_short or word in got], (got, wanted)
@@ -281,7 +284,9 @@ class Chats:
 
 
 def _words(value: object) -> list[str]:
-    return _WORD.findall(json.dumps(value).replace("\\n", " "))
+    return _WORD.findall(
+        (value if isinstance(value, str) else json.dumps(value)).replace("\\n", " ")
+    )
 
 
 def _kept(items: Sequence[Item]) -> list[str]:
