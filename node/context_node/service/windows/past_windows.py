@@ -14,6 +14,7 @@ from typing import NamedTuple
 from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
+from context_node.service.lookups import same_context
 from context_node.service.windows.refills import (
     NewestMessages,
     Rewritten,
@@ -154,7 +155,7 @@ class PastWindows:
             later += await self._read([(seq, end)])
             seq = end + 1
             await next_slice()
-        if self._replica.context(context.id) is not context:
+        if same_context(self._replica, context) is None:
             raise not_found(context.id)  # It was purged during the read.
         held, later = ([opened.get(row.seq, row) for row in rows] for rows in (held, later))
 
