@@ -19,6 +19,7 @@ from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
 from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
+from context_gateway.chains.recognition import MARK, newest_mark
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
@@ -94,7 +95,8 @@ class Turn:
                 return
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
-                window = self._stored[1].window if self._stored else await self._fitted(place)
+                stored = None if place.is_guessed else self._stored
+                window = stored[1].window if stored else await self._fitted(place)
                 prompt = await self._prompt(window)
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
@@ -106,7 +108,7 @@ class Turn:
                         events = []
                 events += output.finish()
                 ended = self._ended(output)
-                await self._commit(output, ended, is_new=is_new)
+                await self._commit(output, ended, place, is_new=is_new)
                 self._record(output, ended)
                 on_failure.pop_all()
         except ApiError as error:
@@ -186,9 +188,11 @@ class Turn:
         return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow:
-        """The window from the library, for a request that stores nothing."""
+        """The window from the library, for a request that stores nothing or has a guessed place."""
         request, items, head = self._request, place.items, place.parent_seq
-        if place.chain is not None:
+        if place.is_guessed:
+            items = envelopes_first(request.items)
+        elif place.chain is not None:
             earlier = await place.chain.items(
                 0, head, head, ITEMS_MAX, is_descending=True, is_visible=True
             )
@@ -222,7 +226,7 @@ class Turn:
 
     async def _smaller_prompt(self, place: Place, room: Room) -> Prompt:
         growth, self._room = room.excess / self._room.excess, room
-        if self._stored is None:
+        if self._stored is None or place.is_guessed:
             return await self._prompt(await self._fitted(place))
         (chain, opened), settings = self._stored, self._window_settings()
         opened = await writes.reopen_window(chain, opened, settings, None)
@@ -260,12 +264,15 @@ class Turn:
             ending = {"status": "incomplete", "incomplete_details": {"reason": reason}}
         return {**self.response, **ending, "usage": usage}
 
-    async def _commit(self, output: Output, ended: Json, *, is_new: bool) -> None:
+    async def _commit(self, output: Output, ended: Json, place: Place, *, is_new: bool) -> None:
         if self._stored is None:
             return
-        chain, opened = self._stored
+        (chain, opened), request, mark = self._stored, self._request, ""
+        if place.is_guessed or (place.chain is None and not request.names_stored):
+            mark = newest_mark([*request.items, *output.items], request.user)
         if is_new:
-            await writes.change(chain, {"retention": None})
+            marked = {"default_metadata": {MARK: mark}} if mark else {}
+            await writes.change(chain, {"retention": None, **marked})
         record = Record(
             response=ended,
             parent_seq=opened.parent_seq,
@@ -275,6 +282,7 @@ class Turn:
             waits_for_results=any(item["type"] in CALLS for item in output.items),
             may_have_tools=self._request.loads_tools,
             request=self._attempt.body,
+            mark=mark,
         )
         items = envelopes_first([*map(without_logprobs, output.items)])
         try:

@@ -60,7 +60,7 @@ def test_a_whole_history_of_another_user_begins_a_chain(gateway: Gateway, store:
     second = gateway.ask(history, user="ben")
     third = gateway.ask([*history, *second["output"], user("Three")], user="ben")
     assert context_of(first) != context_of(second) == context_of(third)
-    assert (metadata(store, first), metadata(store, third)) == ({"user": "ana"}, {"user": "ben"})
+    assert [metadata(store, each)["user"] for each in (first, third)] == ["ana", "ben"]
 
 
 @pytest.mark.slow

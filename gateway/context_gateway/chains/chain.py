@@ -34,6 +34,8 @@ class Record(msgspec.Struct, frozen=True):
     """False if no item before it has loaded tools."""
     request: str = ""
     """The `Attempt.body` of its request."""
+    mark: str = ""
+    """Its `newest_mark`, if its request had a history without ids."""
 
     def as_message(self) -> Json:
         # The store searches a part, except its `metadata`.

@@ -1,7 +1,8 @@
 """Finds where a request goes on: its chain, the message that it follows, and its new items.
 
 A request names its place by `conversation`, by `previous_response_id`, by an item of
-`/responses/compact`, or by sending a whole history that has the output of an earlier response.
+`/responses/compact`, or by sending a whole history that has the output of an earlier response, with
+or without its ids.
 """
 
 from collections import defaultdict
@@ -9,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from context_gateway.chains.chain import Chain, Record, Stored, stored_response
+from context_gateway.chains.recognition import find_by_answers
 from context_gateway.chains.tenants import Known, Tenant
 from context_gateway.chains.users import are_different, missing_metadata, other_user, user_of
 from context_gateway.protocol.errors import ApiError, Json, needs_store, not_found
@@ -47,6 +49,8 @@ class Place:
     """Whether stored items may have loaded tools."""
     metadata: Json = field(default_factory=dict)
     """The fields that the request adds to an existing chat."""
+    is_guessed: bool = False
+    """The chain was found by the text of answers, so the model gets nothing from it."""
 
 
 async def find_place(tenant: Tenant | None, request: Request, *, may_assume: bool = False) -> Place:
@@ -77,13 +81,16 @@ async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) ->
         chain = Chain(tenant, group.chain)
         if (known := chain.known) is not None and known.response_id == previous:
             return Place(chain, known.seq, items, digest_text(digests[-1]), assumed=known)
-    last = None
+    last, is_guessed = None, False
     if request.conversation:
         chain = await find_conversation(tenant, request.conversation, "conversation")
         last = stored_response(newest := await chain.newest())
         parent_seq, items = newest["seq"] if newest else 0, _without_repeats(newest, items, digests)
     elif anchor := None if previous else await _find_anchor(tenant, items, digests, request.user):
         chain, stored, items = anchor
+    elif not request.names_stored:
+        if found := await find_by_answers(tenant, items, request.user):
+            (chain, stored, items), is_guessed = found, True
     else:
         marks = [at for at, item in enumerate(items) if item["type"] == COMPACTION]
         if marks:
@@ -98,7 +105,15 @@ async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) ->
         return Place(chain, parent_seq, items, digest_text(digests[-1]), may_have_tools=has_tools)
     needs_fork = "conversation" in stored.record.response
     digest, has_tools = digest_text(digests[-1]), stored.record.may_have_tools
-    return Place(chain, stored.seq, items, digest, needs_fork, may_have_tools=has_tools)
+    return Place(
+        chain,
+        stored.seq,
+        items,
+        digest,
+        needs_fork,
+        may_have_tools=has_tools,
+        is_guessed=is_guessed,
+    )
 
 
 async def with_loaded_tools(request: Request, place: Place) -> Request:
