@@ -39,7 +39,7 @@ nav:
       - Windows: using/windows.md
       - Formats: using/formats.md
       - Self-hosted models: using/self-hosted.md
-      - The Responses API: using/gateway.md
+      - The gateway: using/gateway.md
       - Policies: using/policies.md
       - A whole chat product: using/chat.md
       - Search and memory: using/memory.md
