@@ -43,7 +43,7 @@ from context_windows import FittedWindow
 from context_windows.api.settings import ITEMS_MAX
 from context_windows.formats.acceptance import find_rules
 from context_windows.formats.usage import read_counts
-from contextstore import Conflict, ContextStoreError, Deleted, NotFound
+from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
 
 UNANSWERED_RETENTION = "1d"
 """For a new chain until its first response, in case this gateway dies."""
@@ -111,9 +111,9 @@ class Turn:
                 await self._commit(output, ended, place, is_new=is_new)
                 self._record(output, ended)
                 on_failure.pop_all()
-        except ApiError as error:
+        except (ApiError, InvalidRequest, TooLarge) as error:
             # After other failures the input stays, and the retry finds it.
-            if error.status in (400, 413) and self._stored:
+            if error.status in (400, 413, 422) and self._stored:
                 with suppress(NotFound, Deleted):  # A new chain may be purged by now.
                     await erase_refused(*self._stored)
             raise
@@ -229,15 +229,18 @@ class Turn:
         if self._stored is None or place.is_guessed:
             return await self._prompt(await self._fitted(place))
         (chain, opened), settings = self._stored, self._window_settings()
-        opened = await writes.reopen_window(chain, opened, settings, None)
-        if growth > 1:
-            # The store takes the median of three reports.
-            counted = {"input_tokens": int(opened.window.used_tokens * room.excess)}
-            for _ in range(2):
-                await chain.context.report_usage(counted, opened.window)
+        try:
             opened = await writes.reopen_window(chain, opened, settings, None)
-        if opened.window.used_tokens > (budget := self._budget(room)):
-            opened = await writes.reopen_window(chain, opened, settings, budget)
+            if growth > 1:
+                # The store takes the median of three reports.
+                counted = {"input_tokens": int(opened.window.used_tokens * room.excess)}
+                for _ in range(2):
+                    await chain.context.report_usage(counted, opened.window)
+                opened = await writes.reopen_window(chain, opened, settings, None)
+            if opened.window.used_tokens > (budget := self._budget(room)):
+                opened = await writes.reopen_window(chain, opened, settings, budget)
+        except InvalidRequest:  # The caller then gets the server's own refusal.
+            raise Overflow("Shorten the instructions or the tools.", room.limit) from None
         self._stored = chain, opened
         return await self._prompt(opened.window)
 

@@ -246,7 +246,7 @@ class Chats:
     def _be_refused(self, gateway: Gateway, earlier: Sequence[Json], options: Json) -> None:
         item = self._question()
         self._model.plays.extend([(400, {})] * 2)  # The gateway may try a smaller window.
-        assert gateway.post([*earlier, item.sent], **options).status_code == 400
+        assert error_of(gateway.post([*earlier, item.sent], **options)) == (400, "upstream_refused")
         self._model.plays.clear()
         self._forget([item])
 
