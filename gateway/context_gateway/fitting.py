@@ -124,7 +124,7 @@ def chosen_policy(history: Sequence[Json], named: Json | None, *, has_tools: boo
     elif named:
         strategy = named["strategy"]
     config["keep_first"] = max(config.get("keep_first", 0), opening_count(history))
-    return {"strategy": strategy, "config": config}
+    return {"strategy": strategy, "config": {"keep_question": True, **config}}
 
 
 def budget_within(room: Room, named: Json | None) -> int | None:

@@ -376,6 +376,17 @@ def test_keep_first_keeps_the_task(strategy: str) -> None:
     assert chat.seqs(budget=1_000)[:3] == [1, 2, 3]
 
 
+@pytest.mark.parametrize("strategy", ["last_n", "agent"])
+@pytest.mark.parametrize(("first", "cut"), [(600, []), (1_400, [1])])
+def test_the_first_messages_make_room_for_a_question(
+    strategy: str, first: int, cut: list[int]
+) -> None:
+    turns = [says("user", first), says("assistant", 10), says("user", 400), says("assistant", 10)]
+    config = {"strategy": strategy, "keep_first": 1, "keep_question": True}
+    chat = checked(chat_of(2_000, *turns, says("user", 1_300), **config))
+    assert [seq for seq in shortened(chat) if seq != 3] == cut
+
+
 def test_a_limit_does_not_count_the_first_messages() -> None:
     chat = chat_of(8_000, *[says("user", 10)] * 7, limit=4, keep_first=2)
     assert chat.seqs() == list(range(1, 8))

@@ -47,6 +47,8 @@ class StrategyConfig(TypedDict, total=False):
 
     keep_first: int
     """Number of first messages that stay, without system messages; 0 (the default) to 100."""
+    keep_question: bool
+    """Whether those are shortened before a long last user message is."""
     identifiers: bool
     """Whether the window keeps a list of the ids, paths and the like in what has left it."""
     compress: Literal["json", "toon"] | None

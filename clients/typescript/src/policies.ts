@@ -36,6 +36,8 @@ type Strategy =
 export interface StrategyConfig {
   /** Number of first messages that stay, without system messages; 0 (the default) to 100. */
   keep_first?: number;
+  /** Whether those are shortened before a long last user message is. */
+  keep_question?: boolean;
   /** Whether the window keeps a list of the ids, paths and the like in what has left it. */
   identifiers?: boolean;
   /** Tool results in the window become minified JSON, or the smaller of that and TOON. */

@@ -268,7 +268,7 @@ class Chats:
 
     def _question(self) -> Item:
         word = next(self._words)
-        return Item(word, user(word + " and so on" * self._random.choice([0, 5, 150])))
+        return Item(word, user(word + " and so on" * self._random.choice([0, 5, 100])))
 
     def _listed(self, gateway: Gateway, conversation: Conversation) -> list[Json]:
         path = f"/conversations/{conversation.id}/items"

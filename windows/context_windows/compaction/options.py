@@ -57,6 +57,8 @@ class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
     keep_first: int = 0
     """Number of first messages that stay, without system messages; [0, 100]."""
+    keep_question: bool = False
+    """Whether the last user message is a question, which is cut only after the first messages."""
     identifiers: bool = False
     """Whether the window keeps a list of the identifiers in what has left it."""
     compress: Compression | None = None

@@ -85,6 +85,8 @@ class Strategy:
     """The compactor that does it instead of the client. `manual` is true then too."""
     keep_first: int = 0
     """The number of first messages that belong to the floor; see `analyse`."""
+    keeps_question: bool = False
+    """Whether the last user message is never taken for the output of a command."""
     keeps_task: bool = False
     """Whether the newest requests and their answers belong to the floor; see `kept_units`."""
     kept_tools: frozenset[str] = frozenset()
@@ -351,7 +353,8 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
 
     The newest and the waiting units are cut if they pass the target. The question, and then the
     first messages, are cut with them only if the floor does not fit otherwise, or if they would
-    leave those less than half of the target.
+    leave those less than half of the target. If the strategy `keeps_question`, the first messages
+    give up what the question needs.
     """
     if window.tokens <= plan.budget:
         return None
@@ -361,16 +364,19 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
     first = set(analysis.first)
     question = first if analysis.last_user is None else {*first, analysis.last_user}
     stages = [question, first, set()]  # the units that stay whole
-    if room - target // RESERVE_DIVISOR < tokens <= room:
+    asked = {analysis.last_user} if plan.strategy.keeps_question and analysis.last_user else None
+    if asked and tokens > room:
+        stages.insert(1, asked)
+    elif room - target // RESERVE_DIVISOR < tokens <= room:
         # It fits, but would evict everything else. After a task, a user message may be an output.
-        stages = stages[: 2 if first else 1]
+        stages = stages[: 2 if first and not asked else 1]
     elif tokens <= room:
         stages = stages[: sum([unit.tokens for unit in floor if unit not in first]) > target]
     for whole in stages:
         kept = sum([unit.tokens for unit in floor if unit in whole])
         if kept <= room - target // 2:
             positions = [each for unit in floor if unit not in whole for each in unit.positions]
-            most = max(target - kept, target // 2)
+            most = room - kept if whole is asked else max(target - kept, target // 2)
             cuts = shorten(window.items, positions, most, analysis.whole_calls)
             if cuts.depths and kept + cuts.tokens <= room:
                 return cuts

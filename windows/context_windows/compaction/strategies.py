@@ -169,6 +169,7 @@ def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Str
         edits=(*edits, *strategy.edits),
         kept_tools=kept_tools,
         keep_first=config.keep_first,
+        keeps_question=config.keep_question,
         identifiers=config.identifiers,
         compress=config.compress,
     )
