@@ -1,7 +1,8 @@
-"""Downloads SmolLM2-135M-Instruct (Apache 2.0, 270 MB) and writes it as the GGUF file that the
-argument names. Runs in its own process with the packages of requirements.lock.
+"""Downloads a model and writes it as a GGUF file. Arguments: the model's name on Hugging Face, and
+the file. Runs in its own process with the packages of requirements.lock.
 
-llama.cpp's own converter needs PyTorch. This one knows only the layout of Llama.
+llama.cpp's own converter needs PyTorch. This one knows only two models, both under Apache 2.0:
+SmolLM2-135M-Instruct (270 MB), and granite-4.0-350m (700 MB), which is Llama with four scales.
 """
 
 import json
@@ -14,8 +15,6 @@ import gguf
 import numpy
 from huggingface_hub import hf_hub_download
 
-MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-
 
 def tensors(file: Path) -> Iterator[tuple[str, Any]]:
     """The weights of a safetensors file in bfloat16, as float32."""
@@ -25,17 +24,28 @@ def tensors(file: Path) -> Iterator[tuple[str, Any]]:
         if name != "__metadata__":
             first, end = entry["data_offsets"]
             halves = numpy.frombuffer(content, numpy.uint16, (end - first) // 2, start + first)
-            yield name, (halves.astype(numpy.uint32) << 16).view("float32").reshape(entry["shape"])
+            weights = (halves.astype(numpy.uint32) << 16).view("float32").reshape(entry["shape"])
+            yield from as_in_llama(name, weights)
+
+
+def as_in_llama(name: str, weights: Any) -> Iterator[tuple[str, Any]]:
+    """Granite has other names for the feed-forward weights, and two of them in one."""
+    if "shared_mlp.input_linear" in name:
+        for part, half in zip(("gate", "up"), numpy.split(weights, 2), strict=True):
+            yield name.replace("shared_mlp.input_linear", f"mlp.{part}_proj"), half
+    else:
+        yield name.replace("shared_mlp.output_linear", "mlp.down_proj"), weights
 
 
 def main() -> None:
-    target = Path(sys.argv[1])
+    model, target = sys.argv[1], Path(sys.argv[2])
+    is_granite = "granite" in model
     config, tokenizer, settings = (
-        json.loads(Path(hf_hub_download(MODEL, f"{name}.json")).read_text("utf-8"))
+        json.loads(Path(hf_hub_download(model, f"{name}.json")).read_text("utf-8"))
         for name in ("config", "tokenizer", "tokenizer_config")
     )
     heads = {"q_proj": config["num_attention_heads"], "k_proj": config["num_key_value_heads"]}
-    writer = gguf.GGUFWriter(target.with_suffix(".part"), "llama")
+    writer = gguf.GGUFWriter(target.with_suffix(".part"), "granite" if is_granite else "llama")
     writer.add_block_count(config["num_hidden_layers"])
     writer.add_context_length(config["max_position_embeddings"])
     writer.add_embedding_length(config["hidden_size"])
@@ -44,23 +54,34 @@ def main() -> None:
     writer.add_head_count_kv(heads["k_proj"])
     writer.add_rope_freq_base(config["rope_theta"])
     writer.add_layer_norm_rms_eps(config["rms_norm_eps"])
+    if is_granite:
+        writer.add_attention_scale(config["attention_multiplier"])
+        writer.add_embedding_scale(config["embedding_multiplier"])
+        writer.add_residual_scale(config["residual_multiplier"])
+        writer.add_logit_scale(config["logits_scaling"])
 
     ids = tokenizer["model"]["vocab"]
-    special = {token["content"] for token in tokenizer["added_tokens"]}
-    words = sorted(ids, key=ids.get)
-    writer.add_tokenizer_model("gpt2")
-    writer.add_tokenizer_pre("smollm")
-    writer.add_token_list(words)
     kinds = gguf.TokenType
-    writer.add_token_types([kinds.CONTROL if word in special else kinds.NORMAL for word in words])
-    writer.add_token_merges(tokenizer["model"]["merges"])
+    added = {
+        token["content"]: kinds.CONTROL if token["special"] else kinds.USER_DEFINED
+        for token in tokenizer["added_tokens"]
+    }
+    words, merges = sorted(ids, key=ids.get), tokenizer["model"]["merges"]
+    writer.add_tokenizer_model("gpt2")
+    writer.add_tokenizer_pre("dbrx" if is_granite else "smollm")
+    writer.add_token_list(words)
+    writer.add_token_types([added.get(word, kinds.NORMAL) for word in words])
+    writer.add_token_merges([each if isinstance(each, str) else " ".join(each) for each in merges])
     writer.add_bos_token_id(config["bos_token_id"])
     writer.add_eos_token_id(config["eos_token_id"])
     writer.add_add_bos_token(False)
-    writer.add_chat_template(settings["chat_template"])
+    writer.add_chat_template(
+        settings.get("chat_template")
+        or Path(hf_hub_download(model, "chat_template.jinja")).read_text("utf-8")
+    )
 
     names = gguf.get_tensor_name_map(gguf.MODEL_ARCH.LLAMA, config["num_hidden_layers"])
-    for name, weights in tensors(Path(hf_hub_download(MODEL, "model.safetensors"))):
+    for name, weights in tensors(Path(hf_hub_download(model, "model.safetensors"))):
         if count := heads.get(name.split(".")[-2]):  # llama.cpp rotates neighbouring dimensions.
             halves = weights.reshape(count, 2, -1, weights.shape[1])
             weights = halves.swapaxes(1, 2).reshape(weights.shape)

@@ -1,5 +1,5 @@
-"""A real llama-server with SmolLM2-135M-Instruct. The first use installs llama.cpp (1 GB), and
-converts the model into build/."""
+"""A real llama-server with a small model. The first use installs llama.cpp (1 GB), and converts
+the model into build/."""
 
 import fcntl
 import os
@@ -18,43 +18,48 @@ from support.machine.environments import ROOT
 from support.machine.project_tools import tool
 
 MODEL = "SmolLM2-135M-Instruct"
+TOOL_MODEL = "granite-4.0-350m"
+"""Unlike MODEL, it calls tools."""
+PUBLISHERS = {MODEL: "HuggingFaceTB", TOOL_MODEL: "ibm-granite"}
 CONVERTER = ROOT / "bench/peers/gguf_model"
 INSTALLED = ROOT / "build/peers/gguf_model"
-WEIGHTS = ROOT / f"build/data/{MODEL}-Q8_0.gguf"
 START_TIMEOUT_S = 120
 
 
 @contextmanager
-def running_llama(context_tokens: int, *options: str | Path) -> Iterator[httpx.Client]:
+def running_llama(
+    context_tokens: int, *options: str | Path, model: str = MODEL
+) -> Iterator[httpx.Client]:
     """Its answers do not vary."""
-    WEIGHTS.parent.mkdir(parents=True, exist_ok=True)
-    with WEIGHTS.with_suffix(".lock").open("w") as lock:
+    weights = ROOT / f"build/data/{model}-Q8_0.gguf"
+    weights.parent.mkdir(parents=True, exist_ok=True)
+    with weights.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         tool("programs").provide("llama.cpp")
-        _convert()
-    command: list[str | Path] = ["llama-server", "--model", WEIGHTS, "--jinja", *options]
+        _convert(f"{PUBLISHERS[model]}/{model}", weights)
+    command: list[str | Path] = ["llama-server", "--model", weights, "--jinja", *options]
     command += ["--ctx-size", str(context_tokens), "--parallel", "1", "--threads", "1"]
     command += ["--cache-type-k", "f32", "--cache-type-v", "f32", "--flash-attn", "off"]  # faster
     with served([*command, "--temp", "0"], "/health") as client:
         yield client
 
 
-def _convert() -> None:
+def _convert(model: str, weights: Path) -> None:
     """Make the model's file, unless build/ has it."""
-    if WEIGHTS.exists():
+    if weights.exists():
         return
     install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
     install += ["--target", str(INSTALLED), "--no-deps", "--require-hashes"]
     subprocess.run([*install, "-r", CONVERTER / "requirements.lock"], check=True)
     environment = {**os.environ, "PYTHONPATH": str(INSTALLED)}
-    with tempfile.TemporaryDirectory(dir=WEIGHTS.parent) as folder:
+    with tempfile.TemporaryDirectory(dir=weights.parent) as folder:
         whole, small = Path(folder, "whole.gguf"), Path(folder, "small.gguf")
         subprocess.run(
-            [sys.executable, CONVERTER / "convert.py", whole], env=environment, check=True
+            [sys.executable, CONVERTER / "convert.py", model, whole], env=environment, check=True
         )
         # conda-forge's build answers three times as fast with weights of 8 bits.
         subprocess.run(["llama-quantize", whole, small, "Q8_0"], capture_output=True, check=True)
-        small.rename(WEIGHTS)
+        small.rename(weights)
 
 
 @contextmanager
