@@ -83,7 +83,7 @@ def problems() -> Iterator[str]:
                     f"{subset.name}: {name} {sorted(versions)} differs from {dev.name}; run `make"
                     " lock`"
                 )
-    for source in (*ROOT.glob("tests/*/*/requirements.in"), *ROOT.glob("bench/*/*/*.in")):
+    for source in (*ROOT.glob("tests/*/*/requirements.in"), *ROOT.glob("bench/peers/**/*.in")):
         wanted = re.findall(r"^\w.*", source.read_text(), re.MULTILINE)
         yield from unmet(wanted, source.with_suffix(".lock"))
         yield from unclean(source.with_suffix(".lock"))

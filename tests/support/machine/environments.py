@@ -39,7 +39,7 @@ class Environment(NamedTuple):
                 return
             uv = [sys.executable, "-m", "uv", "--quiet"]
             subprocess.run([*uv, "venv", "--clear", "-p", base, self.folder], check=True)
-            packages = ["--require-hashes", "-r", str(ROOT / self.lock)]
+            packages = ["--no-deps", "--require-hashes", "-r", str(ROOT / self.lock)]
             subprocess.run([*uv, "pip", "install", "-p", self.folder, *packages], check=True)
             done.write_bytes(locked)
 
