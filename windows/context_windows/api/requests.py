@@ -25,12 +25,13 @@ class Settled(NamedTuple):
     writer: formats.Writer
     """It stands behind the `items`."""
     items: tuple[Item, ...] = ()
-    written: bytes = _encode(formats.Written())
+    written: tuple[bytes, ...] = ()
+    """What each call has added."""
 
     @property
     def size_bytes(self) -> int:
         """Its memory, without the items."""
-        return len(self.written) + self.writer.size_bytes
+        return sum(map(len, self.written)) + 50 * len(self.written) + self.writer.size_bytes
 
 
 def write_request(
@@ -45,9 +46,11 @@ def write_request(
     step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in new])))
     if step is None:  # The new messages change what was settled.
         return write_request(window, settings, None)
-    settled = _encode(_joined(_decode_written(known.written), step.settled))
+    settled = known.written
+    if step.settled != formats.Written():
+        settled += (_encode(step.settled),)
     items = window.items[: len(known.items) + step.settled_messages]
-    whole = _joined(_decode_written(settled), _decode_written(_encode(step.rest)))
+    whole = _joined([*settled, _encode(step.rest)])
     body = {**whole.members, step.writer.list_name: whole.elements}
     request = formats.ProviderWindow(
         body, whole.omitted, step.waits_for, step.waiting_calls, step.ends_with
@@ -73,9 +76,10 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
     )
 
 
-def _joined(first: formats.Written, second: formats.Written) -> formats.Written:
-    return formats.Written(
-        first.members | second.members,
-        first.elements + second.elements,
-        first.omitted + second.omitted,
-    )
+def _joined(pieces: list[bytes]) -> formats.Written:
+    whole = formats.Written({}, [], [])
+    for piece in map(_decode_written, pieces):
+        whole.members.update(piece.members)
+        whole.elements.extend(piece.elements)
+        whole.omitted.extend(piece.omitted)
+    return whole

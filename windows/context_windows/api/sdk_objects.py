@@ -36,6 +36,9 @@ def list_elements(messages: Iterable[Any]) -> list[Any]:
 def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
     """The messages in `list_elements`. Those are dictionaries, messages and whole responses of any
     SDK, or lists of them. Raises `InvalidRequest`."""
+    if all(type(each) is dict and ("role" in each or "call_id" in each) for each in elements):
+        with suppress(TypeError, ValueError, OverflowError, RecursionError):  # Named below.
+            return list(map(GivenMessage, map(_encode, elements), range(len(elements))))
     return [
         GivenMessage(to_json(message, field), position)
         for position, element in enumerate(elements)

@@ -111,6 +111,8 @@ class _Messages:
 
     def removed(self, window: Checkpoint) -> Iterator[Omission]:
         """An entry for each message that a window does not have as it was given."""
+        if window.is_whole:
+            return
         explanation = Explanation(window.items, window.appended)
         explanation.read(0, window.removed)
         for first, last, (state, *_) in explanation.end():

@@ -10,12 +10,13 @@ same rewrites, and between two of them the window only grows at its end (W4).
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.extents import add_extents, to_extents
+from context_windows.window.extents import Unchanged, add_extents, to_extents
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import merged
 from context_windows.window.returns import (
@@ -39,23 +40,30 @@ class Checkpoint(NamedTuple):
     rewrites: tuple[Rewrite, ...] = ()
     removed: Why = UNCHANGED
     """The messages that all rewrites together have skipped, evicted or replaced."""
+    is_whole: bool = False
+    """Whether the window is exactly those messages."""
+    closed: Window | None = None
+    """The window with its totals, unless a call or reasoning in it waits for a later message."""
 
 
 class Replay:
     """The `window` of the first `count` messages of a history."""
 
     def __init__(self, plan: Plan, start: Checkpoint | None = None) -> None:
-        self.count, items, rewrites, self._removed = start or Checkpoint()
-        self.window = Window(rewrites=rewrites)
-        self.window.replace_items(items)
+        self.count, items, rewrites, self._removed, _, closed = start or Checkpoint()
+        self.window = Window(rewrites=rewrites) if closed is None else _copied(closed)
+        if closed is None:
+            self.window.replace_items(items)
         self._plan = plan
         self._extents = to_extents(items)
         """Of the window after the last append."""
 
     def checkpoint(self) -> Checkpoint:
         """The present state."""
-        window = self.window
-        return Checkpoint(self.count, tuple(window.items), window.rewrites, self._removed)
+        window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
+        closed = None if window.open_calls or window.loose else _copied(window)
+        items = tuple(window.items)
+        return Checkpoint(self.count, items, window.rewrites, self._removed, is_whole, closed)
 
     def append_next(self, history: Sequence[Item]) -> bool:
         """Append the next message of the history, and compact the window if that is due. Returns
@@ -107,3 +115,9 @@ class Replay:
                 around = (history[at] for at in range(max(0, position - UNIT_REACH), end))
                 return unit_items(around, item.seq, call_id)
         return []
+
+
+def _copied(closed: Window) -> Window:
+    """A copy that can grow by itself."""
+    roles = set(closed.reasoning_roles)
+    return replace(closed.copy(), open_calls={}, loose={}, reasoning_roles=roles)

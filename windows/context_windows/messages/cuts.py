@@ -86,14 +86,15 @@ def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
             yield _with_content(part, content, chars, COSTLY_SEQ)
 
 
-def cut_texts(part: Mapping[str, Any]) -> list[str]:
+def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
     """If the content of a part is one string: that string in each of `all_cuts`. Else nothing."""
     content = _content(part)
     if [type(value) for value in content.values()] != [str]:
-        return []
+        return
     ((name, text),) = content.items()
     cutter = _Cutter(COSTLY_SEQ, has_media=name != "text")
-    return [cutter.cut(text, chars) for chars in _kept_chars(content)]
+    for chars in _kept_chars(content):
+        yield cutter.cut(text, chars)
 
 
 def cut_part(part: Mapping[str, Any], depth: int, seq: int) -> Mapping[str, Any]:

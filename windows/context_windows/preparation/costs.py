@@ -199,11 +199,11 @@ def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]
     """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
     carry."""
     sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
-    texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else []
-    if len(texts) < 2:
+    texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else ()
+    counts = [*map(partial(tokens.count_text, tokenizer), texts)]
+    if not counts:
         return list(sizes)
     # The cuts differ only in their text, so the rest of the part is made and counted once.
-    counts = [tokens.count_text(tokenizer, text) for text in texts]
     rest = next(sizes) - counts[0]
     return [rest + count for count in counts]
 
