@@ -75,11 +75,14 @@ def answers_in(history: Sequence[Json]) -> Answers:
         items = list(run)
         end += len(items)
         if is_answer:
-            texts = [_THOUGHT.sub("", _text(each), 1).strip() for each in items]
-            calls = [_call(call) for each in items for call in _calls(each)]
+            text, calls = "", list[Any]()
+            for each in items:
+                said = _text(each)
+                text += (_THOUGHT.sub("", said, 1) if "<think>" in said else said).strip()
+                calls += map(_call, _calls(each))
             starts.append(end - len(items))
             ends.append(end)
-            digests.append(_digest(["".join(texts), calls]))
+            digests.append(_digest([text, calls]))
     return Answers(starts, ends, digests, list(accumulate(digests, lambda *both: _digest(both))))
 
 
@@ -88,8 +91,10 @@ def _is_system(message: Json) -> bool:
 
 
 def _is_models(message: Json) -> bool:
-    kind = str(message.get("type"))
-    return message.get("role") == "assistant" or kind == "reasoning" or kind.endswith("_call")
+    if message.get("role") == "assistant":
+        return True
+    kind = message.get("type")
+    return isinstance(kind, str) and (kind == "reasoning" or kind.endswith("_call"))
 
 
 def _text(message: Json) -> str:

@@ -35,6 +35,10 @@ _NEEDED = {
 }
 """By the type of an item, a string without which the item would be lost."""
 
+_MESSAGE_FIELDS = format_fields({"type": "message"}, FORMAT) - {"name"} | {"id", "role"}
+_ITEM_FIELDS = format_fields({"type": "reasoning"}, FORMAT) | {"id", "role"}
+"""The store's own members, such as `pinned`, are none of these."""
+
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -49,9 +53,7 @@ def _parse_item(item: Any, param: str) -> Json:
     if not isinstance(item, dict):
         raise invalid(f"{param} must be an object, such as a message with role and content.", param)
     kind = item.get("type") or ("message" if "role" in item or "id" not in item else REFERENCE)
-    # The store's own members, such as `pinned`, are none of these. A message has no `name`.
-    fields = format_fields({"type": kind}, FORMAT) | {"id", "role"}
-    fields -= {"name"} if kind == "message" else set()
+    fields = _MESSAGE_FIELDS if kind == "message" else _ITEM_FIELDS
     kept = {name: value for name, value in item.items() if name in fields and value is not None}
     kept["type"] = kind
     try:
@@ -76,7 +78,7 @@ def _check(item: Json, param: str) -> None:
     is_order = kind == "compaction_trigger" or (
         kind == "configuration_update" and item.keys() & {"tools", "text"}
     )
-    if is_order or not (kind == "message" or _is_known(item)):
+    if is_order or not (kind in ("message", *CALLS, *RESULTS) or _is_known(item)):
         what = f"items of the type {kind[:50]!r}"
         raise unsupported(what, "Send messages, and the calls of your own tools.", param)
     for name in ("content", "output"):
