@@ -9,6 +9,7 @@ Importing this module makes the library use these counters in the whole process.
 
 import ctypes
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from context_node._native import TokenTable, WordCounter
@@ -30,9 +31,17 @@ async def load(tokenizer: str) -> None:
         await in_thread(tokenizers.short_counter, tokenizer)
 
 
-def build_counters(vocabulary: str) -> tokenizers.Counters:
+def use_least_memory() -> None:
+    """Give o200k_base a table too, which saves 32 MiB, and 58 while it loads. The pattern of
+    cl100k_base has possessive quantifiers, which a table cannot take."""
+    tokenizers.use_counters(partial(build_counters, by_tiktoken=("cl100k_base",)))
+
+
+def build_counters(
+    vocabulary: str, by_tiktoken: tuple[str, ...] = OPENAI_ENCODINGS
+) -> tokenizers.Counters:
     """The node's counters of one of `VOCABULARIES`."""
-    if vocabulary in OPENAI_ENCODINGS:
+    if vocabulary in by_tiktoken:
         count = tokenizers.tiktoken_counters(vocabulary).any_text
     else:
         count = token_table(vocabulary).count
@@ -42,7 +51,7 @@ def build_counters(vocabulary: str) -> tokenizers.Counters:
 
 
 def token_table(vocabulary: str) -> TokenTable:
-    """A new table of a vocabulary that is not OpenAI's."""
+    """A new table of a vocabulary other than cl100k_base."""
     patterns = _without_look_ahead(VOCABULARIES[vocabulary].alternatives)
     return TokenTable(tokenizers.packed_ranks(vocabulary), list(patterns))
 

@@ -150,10 +150,13 @@ def main(context: click.Context) -> None:
     stopped by Ctrl-C.
     """
     if context.invoked_subcommand == "gateway":
-        # The gateway imports nothing of the node. It gets the node's smaller vocabularies here.
-        from context_node import vocabularies  # noqa: F401
+        # The gateway imports nothing of the node. It gets the node's ways to save memory here.
+        from context_node.server.memory import tune_allocator
+        from context_node.vocabularies import use_least_memory
 
-        context.default_map = {"gateway": {"memory_mib": max(256, memory_limit() >> 20)}}
+        tune_allocator(limit_bytes := memory_limit())
+        use_least_memory()
+        context.default_map = {"gateway": {"memory_mib": max(256, limit_bytes >> 20)}}
 
 
 @click.command("dev")
