@@ -12,6 +12,7 @@ from functools import partial
 
 import msgspec
 
+from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import check_files
@@ -23,9 +24,6 @@ from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
 from context_gateway.services import Services
 from context_windows import FittedWindow
 from context_windows.formats.usage import read_counts
-
-READ_BYTES_MAX = 8 << 20
-"""An answer that is not streamed, or a line of a stream, is not recorded above this size."""
 
 
 class Completion:
@@ -70,12 +68,10 @@ class Completion:
     async def _prompt(self, room: Room) -> Prompt:
         request, fitter, self._room = self._request, self._services.fitter, room
         given = {"model": request.model, "instructions": None, "tools": request.tools}
-        budget, size_bytes = budget_within(room, self._named), request.size_bytes
+        budget = budget_within(room, self._named)
         tokens_max = self._services.settings.context_tokens
         try:
-            window = await fitter.fit(
-                request.messages, size_bytes, self._named, budget=budget, **given
-            )
+            window = await fitter.fit(request.messages, self._named, budget=budget, **given)
         except ApiError as error:
             if isinstance(error, Overflow) and tokens_max:
                 raise
@@ -87,7 +83,7 @@ class Completion:
         # The operator sets a limit for a server that would cut the input in silence.
         if tokens_max and window.used_tokens > tokens_max:
             raise Overflow("Shorten the system prompt or the tools.", room.limit)
-        messages, images = await fitter.within(room, window.messages, size_bytes, request.model)
+        messages, images = await fitter.within(room, window.messages, request.model)
         ceilings = {
             name: room.ceiling(wanted, window.used_tokens)
             for name in CEILINGS
@@ -112,7 +108,6 @@ class Completion:
                 recorded_settings(
                     request.model, request.messages, self._room, self._named, request.tools
                 ),
-                request.size_bytes,
             )
             services.recorder.record(self._tenant, chat)
 
@@ -126,23 +121,34 @@ def _report(window: FittedWindow, *, is_without_images: bool) -> dict[str, str]:
 
 
 class _Reader:
-    """Finds the answer in the bytes of a response, which is a stream or one JSON object."""
+    """Finds the answer in the bytes of a response, which is a stream or one JSON object. An answer
+    for which the gateway has no room is passed on, but neither counted nor recorded."""
 
     def __init__(self) -> None:
         self._answer = Answer()
         self._rest = bytearray()
         self._is_stream: bool | None = None
+        self._has_room = True
 
     def feed(self, data: bytes) -> None:
-        if len(self._rest) <= READ_BYTES_MAX:
-            self._rest += data
+        try:
+            if self._has_room:
+                self._read(data)
+        except ApiError:
+            self._answer, self._rest, self._has_room = Answer(), bytearray(), False
+
+    def _read(self, data: bytes) -> None:
+        self._rest += data
         if self._is_stream is None and (text := self._rest.lstrip()):
             self._is_stream = not text.startswith(b"{")
         if self._is_stream and b"\n" in data:
             *lines, self._rest = self._rest.split(b"\n")
             for line in lines:
                 if line.startswith(b"data:"):
+                    hold_chunk(line[5:])
                     self._answer.feed(_decoded(line[5:]))
+        else:
+            hold(ANSWER_COPIES * len(data))
 
     def finish(self) -> Answer:
         match whole := _decoded(self._rest.removeprefix(b"data:")):

@@ -2,14 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
+from context_gateway.admission import in_thread
 from context_gateway.chains.tenants import CHECK_S, Tenant
 from context_gateway.checks import check_files
 from context_gateway.limits import Room
@@ -29,12 +28,7 @@ POLICY_S = 5.0
 BUDGET_MAX = 10_000_000
 """The largest that the store takes, for a window that must lose nothing."""
 
-LARGE_BYTES = 512 << 10
-"""Larger requests take turns in a thread of their own, so that they hold up no others."""
-
 _OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_ratio")
-
-Result = TypeVar("Result")
 
 
 class Fitter:
@@ -42,19 +36,9 @@ class Fitter:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._cache = Cache(settings.memory_bytes // 12)
-        self._threads = ThreadPoolExecutor(2, "fit"), ThreadPoolExecutor(1, "fit large")
+        self._cache = Cache(settings.memory_bytes // 20)
         self._policies = WeakKeyDictionary[Tenant, tuple[Json | None, float]]()
         """With the time at which each was read."""
-
-    def close(self) -> None:
-        for threads in self._threads:
-            threads.shutdown(wait=False, cancel_futures=True)
-
-    async def in_thread(self, size_bytes: int, work: Callable[[], Result]) -> Result:
-        """Do work for a request of this size."""
-        threads = self._threads[size_bytes > LARGE_BYTES]
-        return await asyncio.get_running_loop().run_in_executor(threads, work)
 
     async def named_policy(self, tenant: Tenant | None, *, may_wait: bool = True) -> Json | None:
         """The operator's policy, or else the store's default one, as the store describes it. While
@@ -73,29 +57,27 @@ class Fitter:
         return policy
 
     async def fit(
-        self, history: Sequence[Json], size_bytes: int, named: Json | None, **given: object
+        self, history: Sequence[Json], named: Json | None, **given: object
     ) -> FittedWindow:
         """The window under a `named_policy`. `given` are arguments of `fit`, which override its
         settings. Without a `budget` the window has everything."""
         settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
         settings["policy"] = chosen_policy(history, named, has_tools=bool(settings["tools"]))
-        return await self._fit(history, size_bytes, settings)
+        return await self._fit(history, settings)
 
-    async def within(
-        self, room: Room, messages: list[Json], size_bytes: int, model: str
-    ) -> tuple[list[Json], int]:
+    async def within(self, room: Room, messages: list[Json], model: str) -> tuple[list[Json], int]:
         """The messages of a window with no more images than the room takes, and the number of
         their images."""
         if room.images_max is not None and _count_images(messages) > room.images_max:
             settings = {"model": model, "images_max": room.images_max}
-            check_files(window := await self._fit(messages, size_bytes, settings))
+            check_files(window := await self._fit(messages, settings))
             messages = window.messages
         return messages, _count_images(messages)
 
-    async def _fit(self, history: Sequence[Json], size_bytes: int, given: Json) -> FittedWindow:
+    async def _fit(self, history: Sequence[Json], given: Json) -> FittedWindow:
         given = {**given, "budget": given.get("budget") or UNLIMITED}
         try:
-            return await self.in_thread(size_bytes, partial(self._window, history, given))
+            return await in_thread(partial(self._window, history, given))
         except Unprocessable:
             raise Overflow("Shorten the instructions or the tools.", None) from None
         except ApiError as error:

@@ -1,5 +1,6 @@
 """The command `contextstore gateway`."""
 
+import gc
 import logging
 import os
 import re
@@ -19,6 +20,14 @@ DRAIN_S = 120.0
 """How long running responses may go on after SIGTERM."""
 STRATEGIES = ("last_n", "agent", "semantic")
 """Those that need neither options nor a store."""
+SWITCH_INTERVAL_S = 0.0005
+"""Maximum time that a thread holds the interpreter while the event loop waits. A small request
+waits so long at each of its system calls."""
+COLLECTED_AFTER = 30_000
+"""New objects between two garbage collections: more than a long history has. Admission collects by
+bytes."""
+READ_BUFFER_BYTES = 32 << 10
+"""Of a body that waits for room, aiohttp reads twice as much, and the rest of its last piece."""
 IDLE_S = 620.0
 """Longer than clients and load balancers keep an idle connection."""
 
@@ -121,6 +130,9 @@ def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
     options["memory_bytes"] = memory_mib << 20
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=_store_tls(), **options)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    gc.freeze()  # Modules stay, so a collection would scan them for nothing.
+    gc.set_threshold(COLLECTED_AFTER)
     if exit_with_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, daemon=True).start()
     address = f"http://{settings.host}:{settings.port}/v1"
@@ -136,6 +148,7 @@ def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
             port=settings.port,
             print=announce,
             access_log=None,
+            read_bufsize=READ_BUFFER_BYTES,
             handler_cancellation=True,
             keepalive_timeout=IDLE_S,
             shutdown_timeout=1 if exit_with_stdin else DRAIN_S,

@@ -30,11 +30,10 @@ class Services:
 async def running_services(settings: Settings) -> AsyncIterator[Services]:
     async with AsyncExitStack() as stack:
         metrics, fitter, tenants = Metrics(), Fitter(settings), None
-        stack.callback(fitter.close)
         if settings.url:
             tenants = Tenants(settings.url, settings.store_tls)
             stack.push_async_callback(tenants.close)
-        recorder = Recorder(metrics, settings.memory_bytes // 64, fitter.in_thread)
+        recorder = Recorder(metrics, settings.memory_bytes // 32)
         stack.push_async_callback(recorder.close)
         upstream = Upstream(settings, metrics)
         stack.push_async_callback(upstream.close)

@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
+from context_gateway.admission import hold, used_bytes
 from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
@@ -199,10 +200,11 @@ class Turn:
             if earlier.has_more and request.truncation == "disabled":
                 raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
             items = [item for _, item in reversed(earlier.items)] + items
+            hold(used_bytes())  # For the copies that fitting makes.
         own = {"instructions": request.body.instructions, "tools": self._tools}
         given: Json = {name: value for name, value in own.items() if value}
         given |= {"model": request.model, "budget": self._budget(self._room)}
-        return await self._services.fitter.fit(items, request.size_bytes, self._named, **given)
+        return await self._services.fitter.fit(items, self._named, **given)
 
     def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
         call = partial(self._services.upstream.complete, self._asker.api_key)
@@ -218,7 +220,7 @@ class Turn:
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
             raise Overflow('Send less, or use truncation "auto".', room.limit)
         within = self._services.fitter.within
-        messages, images = await within(room, window.messages, request.size_bytes, request.model)
+        messages, images = await within(room, window.messages, request.model)
         body = {**request.options(has_tools="tools" in window), **window, "messages": messages}
         if (wanted := request.body.max_output_tokens) is not None:
             body["max_tokens"] = room.ceiling(wanted, window.used_tokens)
@@ -311,7 +313,6 @@ class Turn:
                 recorded_settings(
                     request.model, request.items, self._room, self._named, self._tools
                 ),
-                request.size_bytes,
             )
             self._services.recorder.record(self._tenant, chat)
 

@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
+from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.answers import first_choice
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply, upstream_failed
@@ -22,6 +23,9 @@ CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 REFUSED_LIMIT_S, REFUSED_LIMITS_MAX = 3600.0, 1000
 """A limit from a refusal holds that long: the server may get a larger one."""
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
+PIECE_BYTES = 8 << 10
+ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
+"""No more is read of an error, and of the list of models."""
 
 _HOP_HEADERS = frozenset(
     {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host"}
@@ -52,6 +56,7 @@ class Upstream:
         self._listed_s = -CHECK_S
         """When the server last gave its models."""
         self._refused_limits: dict[str, tuple[int, float]] = {}
+        self._backlog = asyncio.Lock()
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
             cookie_jar=aiohttp.DummyCookieJar(),  # One caller's cookie would reach all others.
@@ -86,7 +91,7 @@ class Upstream:
                 async with self._send("GET", "models", api_key, timeout=timeout) as response:
                     if response.status not in (200, 404, 405):
                         raise await self._refusal(response)
-                    body = await response.read() if response.ok else b"{}"
+                    body = await _beginning(response, MODELS_BYTES_MAX) if response.ok else b"{}"
                 self._models = msgspec.json.decode(body, type=_Models).data or []
         except ApiError as error:
             self.problem = None if error.status == 401 else error.message  # It wants callers' keys.
@@ -108,7 +113,7 @@ class Upstream:
         """The chunks of an answer, as many at once as have arrived; none for a comment. Closing the
         generator cancels the call. Raises `Overflow` and other `ApiError`."""
         streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
-        body = aiohttp.BytesPayload(msgspec.json.encode(streamed), content_type="application/json")
+        body = _payload(streamed)
         outcome = "cancelled"
         try:
             with self._translated():
@@ -131,7 +136,7 @@ class Upstream:
     ) -> AsyncGenerator[Reply, None]:
         """The response to a caller's own request, in the pieces in which it arrives. Otherwise as
         `complete`."""
-        body = aiohttp.BytesPayload(msgspec.json.encode(request), content_type="application/json")
+        body = _payload(request)
         options = {"data": body, "headers": _passed_on(headers)}
         outcome, is_first = "cancelled", True
         try:
@@ -140,7 +145,7 @@ class Upstream:
                     if response.status != 200:
                         raise await self._refusal(response)
                     passed = _passed_on(response.headers)
-                    async for data in response.content.iter_any():
+                    async for data in self._pieces(response):
                         if is_first and (overflow := _overflow_in_stream(data)):
                             overflow.reply = Reply(200, passed, data)
                             raise overflow
@@ -186,14 +191,17 @@ class Upstream:
         if response.content_type != "text/event-stream":
             raise upstream_failed("The model's server sent no stream. Check the URL of --upstream.")
         rest = bytearray()
-        async for data in response.content.iter_any():
+        async for data in self._pieces(response):
             if response.content.total_bytes > ANSWER_BYTES_MAX:
                 raise upstream_failed("The model's answer does not end. Set max_output_tokens.")
             rest += data
             if b"\n" not in data:
+                hold(ANSWER_COPIES * len(data))
                 continue
             *lines, rest = rest.split(b"\n")
             texts = [bytes(line[5:].strip()) for line in lines if line.startswith(b"data:")]
+            for text in texts:
+                hold_chunk(text)
             chunks = [_decode_chunk(text) for text in texts if text not in (b"", b"[DONE]")]
             for chunk in chunks:
                 if chunk.get("error"):
@@ -201,8 +209,16 @@ class Upstream:
             if chunks or any(line.startswith(b":") for line in lines):
                 yield chunks
 
+    async def _pieces(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+        """Answers that come faster than they are read take turns, and so stall no others."""
+        async for piece in response.content.iter_chunked(PIECE_BYTES):
+            yield piece
+            if len(piece) == PIECE_BYTES:
+                async with self._backlog:
+                    await asyncio.sleep(0)
+
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:
-        data = await response.read()
+        data = await _beginning(response, ERROR_BYTES_MAX)
         data = data.replace(self._api_key.encode(), b"[key]") if self._api_key else data
         body: Any = data.decode(errors="replace")
         with suppress(msgspec.DecodeError):
@@ -247,6 +263,18 @@ class Upstream:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             text = f"The model's server does not speak Chat Completions: {error}."
             raise upstream_failed(text) from error
+
+
+def _payload(request: Json) -> aiohttp.BytesPayload:
+    hold(len(json := msgspec.json.encode(request)))
+    return aiohttp.BytesPayload(json, content_type="application/json")
+
+
+async def _beginning(response: aiohttp.ClientResponse, size_bytes: int) -> bytes:
+    try:
+        return await response.content.readexactly(size_bytes)
+    except asyncio.IncompleteReadError as shorter:
+        return shorter.partial
 
 
 def _passed_on(headers: Mapping[str, str]) -> list[tuple[str, str]]:

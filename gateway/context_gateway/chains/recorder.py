@@ -10,11 +10,12 @@ Recording follows the answer, and never fails it. What was missed comes with the
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
 
+from context_gateway.admission import in_thread_if_large, used_bytes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.tenants import CHAINS_MAX, Tenant
 from context_gateway.chains.writes import configure, in_batches
@@ -28,6 +29,9 @@ logger = logging.getLogger(__name__)
 
 CLOSE_S = 5.0
 """How long the last recordings may take when the gateway stops."""
+
+WAITS = ""
+"""In place of the id of a context: the chat has none until its next anchor."""
 
 _OF_STORE = ("pinned", "hidden", "open", "token_count", "inserted_at", "metadata", "usage")
 """Members of a message that no caller of the gateway may set."""
@@ -44,29 +48,23 @@ class Chat(NamedTuple):
     """The `user` and the `session`, as far as the request names them."""
     settings: Json
     """Members of the PUT that creates its context."""
-    size_bytes: int
 
 
 class Recorder:
     """Owns the recordings in progress, which hold at most `bytes_max`, or else one alone."""
 
-    def __init__(
-        self,
-        metrics: Metrics,
-        bytes_max: int,
-        in_thread: Callable[[int, Callable[[], Answers]], Awaitable[Answers]],
-    ) -> None:
-        self._metrics, self._bytes_max, self._in_thread = metrics, bytes_max, in_thread
+    def __init__(self, metrics: Metrics, bytes_max: int) -> None:
+        self._metrics, self._bytes_max = metrics, bytes_max
         self._tasks: dict[asyncio.Task[None], int] = {}
         self._contexts: dict[str, asyncio.Future[str | None]] = {}
         """By the newest pair of a chat, the id of its context once it is recorded that far."""
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
-        """Begin to record a chat."""
-        if self._tasks and sum(self._tasks.values()) + chat.size_bytes > self._bytes_max:
+        """Begin to record the chat of the running request."""
+        if self._tasks and sum(self._tasks.values()) + used_bytes() > self._bytes_max:
             return self._fail("too many recordings are waiting for the store")
         task = asyncio.create_task(self._record(tenant, chat), name="recording")
-        self._tasks[task] = chat.size_bytes
+        self._tasks[task] = used_bytes()
         task.add_done_callback(self._tasks.pop)
 
     async def close(self) -> None:
@@ -76,7 +74,7 @@ class Recorder:
                 task.cancel()
 
     async def _record(self, tenant: Tenant, chat: Chat) -> None:
-        answers = await self._in_thread(chat.size_bytes, lambda: answers_in(chat.messages))
+        answers = await in_thread_if_large(lambda: answers_in(chat.messages))
         if (newest := len(answers.ends) - 2) < 0:
             return self._metrics.recordings.labels("skipped").inc()
         scope = msgspec.json.encode([tenant.prefix, chat.names], order="sorted").decode()
@@ -101,11 +99,13 @@ class Recorder:
 
 async def _store(
     tenant: Tenant, chat: Chat, answers: Answers, scope: str, known_id: str | None
-) -> str | None:
-    """Returns the id of the chat's context; None if it has to wait for an anchor. `known_id` is
-    that of a context which probably has all earlier answers."""
+) -> str:
+    """Returns the id of the chat's context, or `WAITS`. `known_id` is that of a context
+    which probably has all earlier answers."""
     count = len(answers.ends) - 1
-    if known_id is not None:
+    if known_id == WAITS and count - 1 not in answers.anchors():
+        return WAITS
+    if known_id:
         try:
             await _append(Chain(tenant, known_id), chat, answers, count)
             return known_id
@@ -120,7 +120,7 @@ async def _store(
             await configure(chain, {**chat.settings, "default_metadata": chat.names})
             await _append(chain, chat, answers, 0)
             return chain.id
-    return None
+    return WAITS
 
 
 async def _count_stored(chain: Chain, ids: Sequence[str]) -> int:

@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 import aiohttp
 import msgspec
 
+from context_gateway.admission import hold, in_thread_if_large, weigh
 from context_gateway.protocol.errors import ApiError
 from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, WindowCache
 
@@ -106,6 +107,19 @@ class _Verified(NamedTuple):
     at_s: float
 
 
+class _CountedResponse(aiohttp.ClientResponse):
+    """A small request may read a large chat, so the store's responses count as its memory."""
+
+    async def read(self) -> bytes:
+        pieces = []
+        async for piece in self.content.iter_any():
+            hold(len(piece))
+            pieces.append(piece)
+        body = b"".join(pieces)
+        hold((await in_thread_if_large(lambda: weigh(body))).size_bytes)
+        return body
+
+
 class Tenants:
     """The clients share one session and one cache of windows, so a client needs no closing. With
     aiohttp, a response takes a fifth less CPU time than with the client's own HTTP library."""
@@ -118,6 +132,7 @@ class Tenants:
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=store_tls),
             cookie_jar=aiohttp.DummyCookieJar(),
+            response_class=_CountedResponse,
         )
         self._windows = WindowCache(WINDOW_CACHE_BYTES)
         self._shared = Shared()

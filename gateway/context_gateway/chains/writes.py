@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from context_gateway.admission import briefly
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place
 from context_gateway.chains.retries import Attempt
@@ -270,7 +271,8 @@ async def _append(chain: Chain, parent_seq: int, batches: Sequence[list[Json]]) 
 
 
 async def _lacks_some(chain: Chain, parent_seq: int, input_seq: int, count: int) -> bool:
-    return len((await chain.items(parent_seq, input_seq, input_seq, count)).items) < count
+    with briefly():
+        return len((await chain.items(parent_seq, input_seq, input_seq, count)).items) < count
 
 
 async def _is_erased(chain: Chain, seq: int) -> bool:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from context_gateway.protocol.errors import Json, invalid
-from context_gateway.protocol.requests import decode
+from context_gateway.protocol.requests import check_setting_size, decode
 
 CEILINGS = ("max_tokens", "max_completion_tokens")
 
@@ -20,10 +20,9 @@ class ChatRequest(NamedTuple):
     model: str
     messages: list[Json]
     tools: Any
-    size_bytes: int
 
 
-def parse_chat_request(data: bytes) -> ChatRequest:
+def parse_chat_request(data: bytearray) -> ChatRequest:
     """Raises `ApiError` unless it has messages. The model's server judges everything else."""
     members = decode(data, Json)
     messages, model = members.get("messages"), members.get("model") or ""
@@ -31,7 +30,8 @@ def parse_chat_request(data: bytes) -> ChatRequest:
         raise invalid("messages must be a list of objects with role and content.", "messages")
     if not isinstance(model, str) or len(model) > NAME_CHARS_MAX:
         raise invalid("model must be the name of a model. GET /v1/models lists them.", "model")
-    return ChatRequest(members, model, messages, members.get("tools") or None, len(data))
+    check_setting_size(members.get("tools"))
+    return ChatRequest(members, model, messages, members.get("tools") or None)
 
 
 def chat_names(members: Mapping[str, Any], headers: Mapping[str, str]) -> Json:

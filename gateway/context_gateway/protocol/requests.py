@@ -6,13 +6,17 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
-from context_gateway.protocol.errors import Json, invalid, unsupported
+from context_gateway.protocol.errors import ApiError, Json, invalid, unsupported
 from context_gateway.protocol.items import COMPACTION, REFERENCE, loaded_tools, parse_items
 from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
 
 Truncation = Literal["auto", "disabled"]
 Metadata = Annotated[dict[str, str], Meta(max_length=16)]
 Shape = TypeVar("Shape")
+
+SETTING_BYTES_MAX = 2 << 20
+"""For all of a request but its history. That is half a million tokens, of which fitting makes
+several copies, and which a stream repeats three times."""
 
 
 class Named(msgspec.Struct):
@@ -82,7 +86,6 @@ class Request:
     tool_choice: str | Json
     conversation: str | None
     truncation: Truncation
-    size_bytes: int
     loads_tools: bool = False
 
     @property
@@ -171,7 +174,7 @@ class Request:
         }
 
 
-def decode(data: bytes, shape: type[Shape]) -> Shape:
+def decode(data: bytearray, shape: type[Shape]) -> Shape:
     """The JSON of a body. Raises `ApiError`."""
     try:
         return msgspec.json.decode(data or b"{}", type=shape)
@@ -183,7 +186,7 @@ def decode(data: bytes, shape: type[Shape]) -> Shape:
         raise invalid(f"The body must be a JSON object in UTF-8: {error}.") from None
 
 
-def parse_request(data: bytes, truncation: Truncation) -> Request:
+def parse_request(data: bytearray, truncation: Truncation) -> Request:
     """`truncation` is for a request that names none. Raises `ApiError`."""
     body = decode(data, Body)
     if body.background:
@@ -204,10 +207,16 @@ def parse_request(data: bytes, truncation: Truncation) -> Request:
         raise invalid("input is required: a text, or a list of items.", "input")
     choice, tools = _parse_tools(body, loaded_tools(items))
     truncation = body.truncation or truncation
-    return Request(
-        body, body.model, items, tools, choice, conversation or None, truncation, len(data)
-    )
+    return Request(body, body.model, items, tools, choice, conversation or None, truncation)
+
+
+def check_setting_size(value: object) -> None:
+    """Raises `ApiError` for tools or other settings above their limit."""
+    if len(msgspec.json.encode(value)) > SETTING_BYTES_MAX:
+        text = f"Tools and instructions may have {SETTING_BYTES_MAX:,} bytes. Send fewer tools."
+        raise ApiError(413, "request_too_large", text, "tools")
 
 
 def _parse_tools(body: Body, loaded: list[Any]) -> tuple[str | Json, Tools]:
+    check_setting_size([msgspec.structs.replace(body, input=None), loaded])
     return parse_choice(body.tool_choice or "auto", parse_tools(body.tools or (), loaded))

@@ -11,7 +11,7 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from context_gateway.admission import Admission
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
 from context_gateway.routes import completions, conversations, responses
-from context_gateway.routes.calls import SERVICES, TENANT, as_api_error, bearer_key, respond
+from context_gateway.routes.calls import BODY, SERVICES, TENANT, as_api_error, bearer_key, respond
 from context_gateway.services import running_services
 from context_gateway.settings import Settings
 
@@ -28,12 +28,8 @@ def make_app(settings: Settings) -> web.Application:
         async with running_services(settings) as app[SERVICES]:
             yield
 
-    admission = Admission(settings.memory_bytes)
-    app = web.Application(
-        middlewares=[_answer_errors, _authenticate, _admit],
-        client_max_size=admission.body_bytes_max + 1,
-    )
-    app[ADMISSION] = admission
+    app = web.Application(middlewares=[_answer_errors, _authenticate, _admit])
+    app[ADMISSION] = Admission(settings.memory_bytes)
     app.cleanup_ctx.append(services)
     app.add_routes([*completions.routes, *responses.routes, *conversations.routes, *routes])
     return app
@@ -81,15 +77,18 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
 
 @web.middleware
 async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
-    if not request.body_exists or request.match_info.http_exception is not None:
+    if not request.path.startswith("/v1/") or request.match_info.http_exception is not None:
         return await handler(request)
-    admission = request.app[ADMISSION]
     length = None if "Content-Encoding" in request.headers else request.content_length
-    try:
-        async with admission.admitted(length, request.read):
-            return await handler(request)
-    except web.HTTPRequestEntityTooLarge:
-        raise admission.too_large() from None
+    length = length if request.body_exists else 0
+    async with request.app[ADMISSION].admitted(length, request.content.iter_any()) as request[BODY]:
+        response = await handler(request)
+        if isinstance(response, web.Response):
+            with suppress(ConnectionError):  # The caller has gone.
+                await response.prepare(request)
+                await response.write_eof()
+            response.body = None  # An idle connection keeps its last response.
+        return response
 
 
 def _is_local(request: web.Request) -> bool:

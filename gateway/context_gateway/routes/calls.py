@@ -1,12 +1,15 @@
 """What the handlers share: their services, errors in OpenAI's shape, and pages of items."""
 
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import TypeVar
 
 import msgspec
 from aiohttp import web
 
 import contextstore
+from context_gateway.admission import in_thread_if_large
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
@@ -19,10 +22,20 @@ logger = logging.getLogger(__name__)
 
 PAGE_ITEMS, PAGE_ITEMS_MAX = 20, 100
 
+Result = TypeVar("Result")
+
 
 SERVICES = web.AppKey("services", Services)
 TENANT = web.RequestKey("tenant", Tenant)
 """Absent without a store."""
+BODY = web.RequestKey("body", bytearray)
+
+
+async def parsed(request: web.Request, parse: Callable[[bytearray], Result]) -> Result:
+    """What `parse` makes of the request's body, which is gone afterwards."""
+    found = await in_thread_if_large(lambda: parse(request[BODY]))
+    request[BODY].clear()
+    return found
 
 
 def bearer_key(request: web.Request) -> str:

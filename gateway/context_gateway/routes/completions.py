@@ -9,7 +9,14 @@ from aiohttp import web
 from context_gateway.completions import Completion
 from context_gateway.protocol.chat_requests import parse_chat_request
 from context_gateway.protocol.errors import ApiError, Reply, upstream_failed
-from context_gateway.routes.calls import SERVICES, TENANT, answering, as_api_error, bearer_key
+from context_gateway.routes.calls import (
+    SERVICES,
+    TENANT,
+    answering,
+    as_api_error,
+    bearer_key,
+    parsed,
+)
 
 routes = web.RouteTableDef()
 
@@ -17,7 +24,7 @@ routes = web.RouteTableDef()
 @routes.post("/v1/chat/completions")
 async def create(request: web.Request) -> web.StreamResponse:
     async with answering(request):
-        asked, key = parse_chat_request(await request.read()), bearer_key(request)
+        asked, key = await parsed(request, parse_chat_request), bearer_key(request)
         completion = Completion(
             request.app[SERVICES], request.get(TENANT), key, asked, request.headers
         )

@@ -15,7 +15,15 @@ from context_gateway.chains.users import MEMORY, USER, user_of
 from context_gateway.protocol.errors import Json, invalid, not_found
 from context_gateway.protocol.items import as_listed, parse_items
 from context_gateway.protocol.requests import Metadata, decode
-from context_gateway.routes.calls import SERVICES, TENANT, attempt_of, item_list, item_page, respond
+from context_gateway.routes.calls import (
+    SERVICES,
+    TENANT,
+    attempt_of,
+    item_list,
+    item_page,
+    parsed,
+    respond,
+)
 from contextstore import ContextStoreError
 
 routes = web.RouteTableDef()
@@ -28,7 +36,7 @@ class Body(msgspec.Struct):
 
 @routes.post("/v1/conversations")
 async def create(request: web.Request) -> web.Response:
-    body = decode(await request.read(), Body)
+    body = await _body(request)
     attempt = attempt_of(request).asking(body)
     await claim_key(request[TENANT], None, attempt)
     chain = Chain(request[TENANT], attempt.chain_id())
@@ -54,7 +62,7 @@ async def retrieve(request: web.Request) -> web.Response:
 
 @routes.post("/v1/conversations/{id}")
 async def update(request: web.Request) -> web.Response:
-    body = decode(await request.read(), Body)
+    body = await _body(request)
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
     # Requests for responses may have set these, and an app that renames a chat must not undo that.
     kept = {name: info["metadata"][name] for name in (USER, MEMORY) if name in info["metadata"]}
@@ -73,7 +81,7 @@ async def delete(request: web.Request) -> web.Response:
 
 @routes.post("/v1/conversations/{id}/items")
 async def add_items(request: web.Request) -> web.Response:
-    body = decode(await request.read(), Body)
+    body = await _body(request)
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
     if not (items := await _items(request, body, info["metadata"])):
         raise invalid("items must have at least one item.", "items")
@@ -101,6 +109,10 @@ async def erase_item(request: web.Request) -> web.Response:
     seq, _ = await _find_item(request, chain)
     await delete_item(chain, seq)
     return _described(chain, await chain.get())
+
+
+async def _body(request: web.Request) -> Body:
+    return await parsed(request, lambda body: decode(body, Body))
 
 
 async def _items(request: web.Request, body: Body, metadata: Json) -> list[Json]:

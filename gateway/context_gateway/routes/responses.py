@@ -27,6 +27,7 @@ from context_gateway.routes.calls import (
     attempt_of,
     bearer_key,
     item_page,
+    parsed,
     respond,
 )
 from context_gateway.turns import Turn
@@ -168,7 +169,8 @@ async def cancel(request: web.Request) -> web.Response:
 
 
 async def _parse(request: web.Request) -> Request:
-    asked = parse_request(await request.read(), request.app[SERVICES].settings.truncation)
+    truncation = request.app[SERVICES].settings.truncation
+    asked = await parsed(request, lambda body: parse_request(body, truncation))
     if TENANT not in request:
         asked.body.store = False
     return asked
