@@ -65,8 +65,8 @@ faults-crash: setup ## Kill a node under load and cut its power, 100 times each 
 faults-corruption: setup ## Damage the files of one node of three, and of single nodes, 1,000 times each (ARGS="--faults 100")
 	$(BIN)/python bench/faults/corruption.py $(ARGS)
 
-faults-largest: setup ## Send the largest form of every route to nodes under a memory limit, alone and 50 at once (needs root; ARGS="getWindow --at-once 10 --nodes 1 --limit 256")
-	$(BIN)/python bench/faults/clusters.py largest $(ARGS)
+faults-largest: setup ## Send the largest form of every route to nodes under a memory limit, alone and 50 at once (needs root; ARGS="getWindow --at-once 10 --nodes 1 --limit 256"), or to a gateway (ARGS=gateway)
+	$(BIN)/python bench/faults/clusters.py $(if $(filter gateway,$(firstword $(ARGS))),,largest) $(ARGS)
 
 faults-soak: setup ## Run three nodes for an hour with restarts, and check that nothing grows (ARGS="--minutes 12")
 	$(BIN)/python bench/faults/soak.py $(ARGS)

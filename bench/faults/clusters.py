@@ -25,6 +25,7 @@ from support.fault_runs.chaos_run import ChaosRun
 from support.fault_runs.grow_run import GrowRun
 from support.fault_runs.largest_run import HEADING, LargestRun, folder_on_disk
 from support.fault_runs.machines import logs_on_error
+from support.gateway.largest_run import CASES, gateway_rows
 from support.machine.cgroups import NoCgroup
 from support.machine.netns import NEEDED, Hosts, can_make_hosts
 
@@ -156,6 +157,35 @@ def largest(names: tuple[str, ...], nodes: int, limit: int, at_once: int) -> Non
         click.echo(HEADING)
         is_clean = True
         async for row in run.run(run.cases(names)):
+            click.echo(row)
+            is_clean &= row.is_clean
+        return is_clean
+
+    try:
+        with folder_on_disk() as folder:
+            sys.exit(not asyncio.run(send(folder)))
+    except NoCgroup as error:
+        raise click.ClickException(f"This test {error}.") from None
+
+
+@main.command()
+@click.argument("names", nargs=-1)
+@click.option("--limit", default=256, help="Memory limit of the gateway, in MiB.")
+@click.option("--at-once", default=50, help="Number of requests at once.")
+def gateway(names: tuple[str, ...], limit: int, at_once: int) -> None:
+    """Send the largest legal requests to a gateway in a cgroup, alone and many at once.
+
+    NAMES select the rows that contain one of them, such as emoji or chat:history. The columns are
+    those of `largest`. One gateway serves all rows, so each meets what the earlier ones have left.
+    """
+    if unknown := [name for name in names if not any(name in case for case in CASES)]:
+        raise click.UsageError(f"unknown names: {', '.join(unknown)}")
+
+    async def send(folder: Path) -> bool:
+        cases = [case for case in CASES if any(name in case for name in names or [""])]
+        click.echo(HEADING)
+        is_clean = True
+        async for row in gateway_rows(folder, cases, limit << 20, at_once):
             click.echo(row)
             is_clean &= row.is_clean
         return is_clean

@@ -38,6 +38,11 @@ STALL_S_MAX = 0.25
 PROBE_S = 0.02
 """Pause between two small requests, and so the most by which a stall is measured too short."""
 KEY, OTHER_KEY = "cs_large_" + "a" * 43, "cs_small_" + "b" * 43
+SMALL_REQUEST = (
+    "GET /v1/contexts/small?consistency=local HTTP/1.1\r\nHost: localhost\r\n"
+    f"Authorization: Bearer {OTHER_KEY}\r\n\r\n"
+).encode()
+"""A local read passes admission control, and waits for no other node."""
 ROUTES = {route.name: route for route in all_routes()}
 HEADING = f"{'route':<42}{'alone':<10}{'at once':<28} MiB loop ms threads    s  problems"
 
@@ -175,7 +180,11 @@ class LargestRun(ClusterRun):
     async def _watch(self, name: str, work: Callable[[Row], Awaitable[None]]) -> Row:
         """Measure the nodes during some work, and until they have stored what it wrote."""
         row, terms, began_s = Row(name), await self._terms(), time.monotonic()
-        probes = [_Probe(machine, row) for machine in self.machines]
+        probes = [
+            Probe(one.process.pid, (one.address, one.port), SMALL_REQUEST, row)
+            for one in self.machines
+            if one.process
+        ]
         try:
             await work(row)
             for machine in self.machines:  # A list waits until a node has applied all entries.
@@ -262,32 +271,26 @@ class LargestRun(ClusterRun):
         return [line for line in lines if "Traceback" in line]
 
 
-class _Probe:
-    """Sends small requests of another key to a node until `stop`, and measures it for a row."""
+class Probe:
+    """Repeats a small request to a process until `stop`, and measures the process for a row."""
 
-    def __init__(self, machine: Machine, row: Row) -> None:
-        assert machine.process is not None
+    def __init__(self, pid: int, address: tuple[str, int], request: bytes, row: Row) -> None:
         self.cpu_s = 0.0
-        """The CPU time of the node so far."""
-        self._proc = Path(f"/proc/{machine.process.pid}")
+        """The CPU time of the process so far."""
+        self._proc = Path(f"/proc/{pid}")
         self._row = row
         self._is_over = threading.Event()
         (self._proc / "clear_refs").write_text("5")  # Resets the peak; see proc(5).
-        self._thread = threading.Thread(target=self._run, args=(machine,))
+        self._thread = threading.Thread(target=self._run, args=(address, request))
         self._thread.start()
 
     def stop(self) -> None:
         self._is_over.set()
         self._thread.join()
 
-    def _run(self, machine: Machine) -> None:
-        # A local read passes admission control, and waits for no other node.
-        request = (
-            "GET /v1/contexts/small?consistency=local HTTP/1.1\r\nHost: localhost\r\n"
-            f"Authorization: Bearer {OTHER_KEY}\r\n\r\n"
-        ).encode()
+    def _run(self, address: tuple[str, int], request: bytes) -> None:
         row = self._row
-        with suppress(OSError), socket.create_connection((machine.address, machine.port)) as peer:
+        with suppress(OSError), socket.create_connection(address) as peer:
             while not self._is_over.wait(PROBE_S):
                 peer.sendall(request)
                 last, waited_s = self._measure(), (0.0, 0.0)

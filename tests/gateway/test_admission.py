@@ -1,0 +1,160 @@
+"""Requests wait for memory, and no request takes too much of it."""
+
+import asyncio
+import json
+import tracemalloc
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack
+from functools import wraps
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from context_gateway import admission
+from context_gateway.admission import Admission, briefly, hold, weigh
+from context_gateway.protocol.errors import ApiError
+from support.fault_runs.largest_run import Row
+from support.gateway.gateways import Gateway, error_of, user
+from support.gateway.largest_run import gateway_rows
+from support.gateway.model_server import Model
+from support.machine.cgroups import NoCgroup
+
+MEMORY_BYTES = 32 << 20
+LARGE = json.dumps(["x" * 1_000_000]).encode()
+"""One has room at a time."""
+
+
+def in_loop(test: Callable[..., Coroutine[None, None, None]]) -> Callable[..., None]:
+    return wraps(test)(lambda **arguments: asyncio.run(test(**arguments)))
+
+
+async def pieces(body: bytes) -> AsyncIterator[bytes]:
+    yield body
+
+
+async def admit(gate: Admission, body: bytes, *, has_length: bool = True) -> None:
+    async with gate.admitted(len(body) if has_length else None, pieces(body)) as read:
+        assert read == body
+
+
+@in_loop
+async def test_a_large_request_waits_for_room_and_small_ones_pass_it() -> None:
+    gate = Admission(MEMORY_BYTES)
+    async with gate.admitted(len(LARGE), pieces(LARGE)):
+        second = asyncio.create_task(admit(gate, LARGE))
+        await admit(gate, b"{}")
+        await admission.in_thread(lambda: None)  # The second one is weighed before this.
+        await admit(gate, b"{}")
+        assert not second.done()
+    await second
+
+
+@in_loop
+async def test_a_request_that_gets_no_room_is_told_to_retry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+    gate = Admission(MEMORY_BYTES)
+    async with gate.admitted(len(LARGE), pieces(LARGE)):
+        with pytest.raises(ApiError) as refused:
+            await admit(gate, LARGE)
+
+    assert (refused.value.status, refused.value.retry_after) == (503, "5")
+
+
+@in_loop
+async def test_cancelled_requests_return_their_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    gate, has_begun = Admission(MEMORY_BYTES), asyncio.Event()
+
+    async def stall() -> None:
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async def unfinished() -> AsyncIterator[bytes]:
+        yield b"["
+        await stall()
+
+    async def run(body: AsyncIterator[bytes]) -> None:
+        async with gate.admitted(len(LARGE), body):
+            await stall()
+
+    for body in (unfinished(), pieces(LARGE)):
+        has_begun.clear()
+        task = asyncio.create_task(run(body))
+        await has_begun.wait()
+        task.cancel()
+        await asyncio.wait([task])
+
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+    await admit(gate, LARGE)
+
+
+@pytest.mark.parametrize("has_length", [True, False])
+@pytest.mark.parametrize(
+    "value", [["x" * 600] * 2_000, [0] * 9_000, [""] * 30_000, ["x" * 700 + "🙂"] * 1_000]
+)
+@in_loop
+async def test_too_many_bytes_values_or_wide_characters_get_413(
+    value: object, has_length: bool
+) -> None:
+    with pytest.raises(ApiError, match="give the gateway more memory") as refused:
+        await admit(Admission(MEMORY_BYTES), json.dumps(value).encode(), has_length=has_length)
+
+    assert refused.value.status == 413
+
+
+def test_marks_in_a_text_are_no_values() -> None:
+    assert weigh(json.dumps(['\\", {[' * 100 + "\\", "\\ud83d"]).encode()).values == 2
+
+
+@pytest.mark.parametrize("escapes", [True, False])
+@pytest.mark.parametrize("end", ["", "é", "\N{EM DASH}", "🙂"])
+def test_the_weight_of_a_history_is_at_least_its_memory(end: str, escapes: bool) -> None:
+    body = json.dumps([user(f"{at:500}{end}") for at in range(200)], ensure_ascii=escapes).encode()
+    tracemalloc.start()
+    try:
+        decoded = msgspec.json.decode(body)
+        size_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+    assert decoded and size_bytes <= weigh(body).size_bytes < 2 * size_bytes
+
+
+@in_loop
+async def test_a_running_request_grows_while_there_is_room() -> None:
+    gate = Admission(MEMORY_BYTES)
+    async with AsyncExitStack() as requests:
+        await requests.enter_async_context(gate.admitted(0, pieces(b"")))
+        for _ in range(2):
+            with briefly():
+                hold(5 << 20)
+        with pytest.raises(ApiError, match="too large for the gateway"):
+            hold(7 << 20)
+        await requests.enter_async_context(gate.admitted(0, pieces(b"")))
+        with pytest.raises(ApiError, match="too many large requests"):
+            hold(3 << 20)
+
+
+def test_huge_tools_get_413_in_both_fronts(gateway: Gateway, model: Model) -> None:
+    tool = {"type": "function", "name": "huge", "description": "x" * (2 << 20)}
+    for response in (gateway.post("Hi", tools=[tool]), gateway.chat([user("Hi")], tools=[tool])):
+        assert error_of(response) == (413, "request_too_large")
+
+
+@pytest.mark.slow
+def test_a_gateway_with_256_mib_answers_bursts_of_its_largest_requests(tmp_path: Path) -> None:
+    """A short run of `make faults NAME=largest ARGS=gateway`."""
+
+    async def send(cases: list[str], at_once: int) -> list[Row]:
+        return [row async for row in gateway_rows(tmp_path, cases, 256 << 20, at_once)]
+
+    try:
+        cases = ["chat:pictures", "unstored:emoji-message", "stored:endless-error"]
+        rows = asyncio.run(send(cases, 12))
+    except NoCgroup as error:
+        pytest.skip(str(error))
+
+    assert not any(row.problems for row in rows), "\n".join(map(str, rows))
+    assert [row.at_once for row in rows] == [{"200": 12}, {"200": 12}, {"502": 12}]
