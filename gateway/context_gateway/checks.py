@@ -38,10 +38,17 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if last.get("role") != "user":
         return
     check_files(window)
-    given, sent = (content_text(each.get("content") or "") for each in (last, window.messages[-1]))
-    if len(sent) < KEPT_SHARE_MIN * len("".join(given.split())):
+    if is_cut(last, window):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)
+
+
+def is_cut(question: Json, window: AnyWindow) -> bool:
+    """Whether the window, which ends with this message, lacks some of its text."""
+    given, sent = (
+        content_text(each.get("content") or "") for each in (question, window.messages[-1])
+    )
+    return len(sent) < KEPT_SHARE_MIN * len("".join(given.split()))
 
 
 def check_files(window: AnyWindow) -> None:

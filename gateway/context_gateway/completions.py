@@ -15,12 +15,13 @@ import msgspec
 from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import check_files
+from context_gateway.checks import check_files, is_cut
 from context_gateway.fitting import budget_within, recorded_settings
 from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
+from context_gateway.protocol.histories import opening_digest
 from context_gateway.services import Services
 from context_windows import FittedWindow
 from context_windows.formats.usage import read_counts
@@ -41,7 +42,7 @@ class Completion:
         """Headers for the response, which say what the model has got."""
         self._services, self._tenant = services, tenant
         self._request, self._headers = request, headers
-        self._asker = Asker(tenant.prefix if tenant else "", request.model, api_key)
+        self._asker = Asker(api_key, request.model, opening_digest(request.messages))
         self._named: Json | None = None
         self._room = Room()
         """That of the last prompt."""
@@ -67,19 +68,19 @@ class Completion:
 
     async def _prompt(self, room: Room) -> Prompt:
         request, fitter, self._room = self._request, self._services.fitter, room
-        given = {"model": request.model, "instructions": None, "tools": request.tools}
-        budget = budget_within(room, self._named)
         tokens_max = self._services.settings.context_tokens
         try:
-            window = await fitter.fit(request.messages, self._named, budget=budget, **given)
+            window = await self._window(budget_within(room, self._named))
+            if self._lacks_question(window) and room.utmost:
+                window = await self._window(room.utmost)
         except ApiError as error:
             if isinstance(error, Overflow) and tokens_max:
                 raise
-            # The model's server may know the shape, or take more than the budget.
+            # The model's server may know the shape, read the file, or take more than the budget.
             self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
             return Prompt(request.members, 0)
-        if request.messages[-1].get("role") == "user":
-            check_files(window)
+        if self._lacks_question(window):
+            raise Overflow("Shorten the last message.", room.limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if tokens_max and window.used_tokens > tokens_max:
             raise Overflow("Shorten the system prompt or the tools.", room.limit)
@@ -93,6 +94,20 @@ class Completion:
         return Prompt(
             {**request.members, **ceilings, "messages": messages}, window.used_tokens, images
         )
+
+    async def _window(self, budget: int | None) -> FittedWindow:
+        request = self._request
+        given = {"model": request.model, "instructions": None, "tools": request.tools}
+        window = await self._services.fitter.fit(
+            request.messages, self._named, budget=budget, **given
+        )
+        if request.messages[-1].get("role") == "user":
+            check_files(window)
+        return window
+
+    def _lacks_question(self, window: FittedWindow) -> bool:
+        last = self._request.messages[-1]
+        return last.get("role") == "user" and bool(window.messages) and is_cut(last, window)
 
     def _note(self, answer: Answer) -> None:
         """Count and record the answer, if the model has ended it."""

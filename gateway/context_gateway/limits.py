@@ -5,8 +5,10 @@
         ...
 
 Without a known limit, the model gets everything until its server refuses. After any 400 or 413 it
-is asked once more, with less. What that shows holds for an hour, and only for the tenant that has
-caused it. Nothing else changes a budget, so that windows keep their beginnings.
+is asked once more, with less. What that shows holds for an hour, and only for the API key that has
+caused it. Unless the server has said what was too much, it holds only for that chat: one of its old
+messages may have been the reason. Nothing else changes a budget, so that windows keep their
+beginnings.
 """
 
 import logging
@@ -17,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
 from context_gateway.protocol.errors import ApiError, Json, Overflow
-from context_gateway.protocol.refusals import images_allowed
+from context_gateway.protocol.refusals import images_allowed, names_images
 from context_gateway.upstream import Upstream
 
 logger = logging.getLogger(__name__)
@@ -39,11 +41,11 @@ Piece = TypeVar("Piece")
 class Asker(NamedTuple):
     """Who asks which model."""
 
-    prefix: str
-    """Of the tenant."""
+    api_key: str
+    """The caller's. The model's server gets it if the gateway has none."""
     model: str
-    api_key: str = ""
-    """The caller's own key for the model's server, if the gateway has none."""
+    chat: str = ""
+    """What its requests have in common."""
 
 
 class Prompt(NamedTuple):
@@ -73,13 +75,20 @@ class Room:
         named = self.limit and int((self.limit - _answer_room(self.limit)) / self.excess)
         return min(filter(None, (named, self.budget_max)), default=None)
 
+    @property
+    def utmost(self) -> int | None:
+        """The budget that leaves room only for a short answer; None if it is not known."""
+        is_known = self.limit and not self.budget_max
+        return int((self.limit or 0) * RETRY_SHARE / self.excess) if is_known else None
+
     def ceiling(self, wanted: int, window_tokens: int) -> int:
         """A request's maximum for the answer, lowered to what the window leaves. vLLM refuses a
         request whose longest answer would not fit."""
         if self.limit is None:
             return wanted
-        left = self.limit - int(window_tokens * self.excess) * 5 // 4
-        return min(wanted, max(_answer_room(self.limit), left))
+        counted = int(window_tokens * self.excess)
+        least = max(1, min(_answer_room(self.limit), self.limit - counted))
+        return min(wanted, max(least, self.limit - counted * 5 // 4))
 
     def after(self, error: ApiError, refused: Prompt, limit: int | None) -> "Room | None":
         """The room for a second try; None if less would not help. `limit` is the newest one."""
@@ -108,14 +117,13 @@ class Limits:
     def __init__(self, upstream: Upstream, tokens_max: int | None) -> None:
         self._upstream = upstream
         self._tokens_max = tokens_max
-        self._lessons: dict[tuple[str, str], tuple[Room, float]] = {}
-        """By tenant and model, each with the time of its end."""
+        self._lessons: dict[Asker, tuple[Room, float]] = {}
+        """Each with the time of its end. One without a `chat` holds for all."""
 
     async def room(self, asker: Asker) -> Room:
         """What is known now."""
-        learned, until_s = self._lessons.get(asker[:2], (Room(), 0.0))
-        limit = await self._limit(asker)
-        return replace(learned, limit=limit) if time.monotonic() < until_s else Room(limit)
+        learned = self._lesson(asker) or self._lesson(asker._replace(chat="")) or Room()
+        return replace(learned, limit=await self._limit(asker))
 
     async def answer(
         self,
@@ -135,6 +143,9 @@ class Limits:
             except ApiError as refusal:
                 if (smaller := room.after(refusal, prompt, await self._limit(asker))) is None:
                     raise
+                is_explained = isinstance(refusal, Overflow) or names_images(refusal.message)
+                if is_explained and not self._lesson(asker):
+                    asker = asker._replace(chat="")
                 try:
                     if (again := await rebuild(smaller)).body == prompt.body:
                         raise refusal
@@ -156,10 +167,14 @@ class Limits:
         named = await self._upstream.limit(asker.model, asker.api_key)
         return min(filter(None, (named, self._tokens_max)), default=None)
 
+    def _lesson(self, asker: Asker) -> Room | None:
+        room, until_s = self._lessons.get(asker, (None, 0.0))
+        return room if time.monotonic() < until_s else None
+
     def _learn(self, asker: Asker, room: Room) -> None:
         room = replace(room, excess=min(room.excess, EXCESS_MAX))
-        self._lessons.pop(asker[:2], None)
-        self._lessons[asker[:2]] = room, time.monotonic() + LESSON_S
+        self._lessons.pop(asker, None)
+        self._lessons[asker] = room, time.monotonic() + LESSON_S
         if len(self._lessons) > LESSONS_MAX:
             del self._lessons[next(iter(self._lessons))]
         images = "" if room.images_max is None else f" and {room.images_max} images"

@@ -28,7 +28,8 @@ from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
 from context_gateway.limits import Asker, Prompt, Room
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
-from context_gateway.protocol.ids import Group, new_chain
+from context_gateway.protocol.histories import opening_digest
+from context_gateway.protocol.ids import Group, group_of, new_chain
 from context_gateway.protocol.items import (
     CALLS,
     FORMAT,
@@ -68,7 +69,9 @@ class Turn:
         """As the last event has it."""
         self._services, self._settings, self._tenant = services, services.settings, tenant
         self._request, self._names = request, names
-        self._asker = Asker(tenant.prefix if tenant else "", request.model, api_key)
+        before = group_of(request.body.previous_response_id)
+        chat = request.conversation or (before.chain if before else opening_digest(request.items))
+        self._asker = Asker(api_key, request.model, chat)
         self._attempt = attempt if request.is_stored else Attempt()
         self._room = Room()
         self._named: Json | None = None

@@ -55,7 +55,8 @@ class Upstream:
         self._passes_keys = settings.passes_keys
         self._listed_s = -CHECK_S
         """When the server last gave its models."""
-        self._refused_limits: dict[str, tuple[int, float]] = {}
+        self._refused_limits: dict[tuple[str, str], tuple[int, float]] = {}
+        """By the caller's key and the model: a server may quote what a caller has written."""
         self._backlog = asyncio.Lock()
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
@@ -106,7 +107,7 @@ class Upstream:
         # The server may have started since, or show its models only to callers with a key.
         if self.problem or (api_key and time.monotonic() > self._listed_s + 2 * CHECK_S):
             await self.check(api_key)
-        refused, until_s = self._refused_limits.get(model, (0, 0.0))
+        refused, until_s = self._refused_limits.get((api_key, model), (0, 0.0))
         return refused if time.monotonic() < until_s else listed_limit(self._models, model)
 
     async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Json], None]:
@@ -126,7 +127,7 @@ class Upstream:
                         yield chunks
                     outcome = "ok" if has_ended else "failed"
         except ApiError as error:
-            outcome = self._note_failure(request["model"], error)
+            outcome = self._note_failure(api_key, request["model"], error)
             raise
         finally:
             self._metrics.calls.labels(outcome).inc()
@@ -153,17 +154,17 @@ class Upstream:
                         yield Reply(200, passed, data)
                     outcome = "ok"
         except ApiError as error:
-            outcome = self._note_failure(request["model"], error)
+            outcome = self._note_failure(api_key, request["model"], error)
             raise
         finally:
             self._metrics.calls.labels(outcome).inc()
 
-    def _note_failure(self, model: str, error: ApiError) -> str:
+    def _note_failure(self, api_key: str, model: str, error: ApiError) -> str:
         """Returns the outcome of the call, for the metrics."""
         if not isinstance(error, Overflow):
             return "failed" if error.status >= 500 else "refused"
         if error.limit is not None:
-            self._learn(model, error.limit)
+            self._learn(api_key, model, error.limit)
         return "overflow"
 
     def _send(
@@ -181,11 +182,12 @@ class Upstream:
             with suppress(OSError, UnicodeDecodeError):  # The server's refusal reports it.
                 self._api_key = "".join(self._key_file.read_text("ascii").split())
 
-    def _learn(self, model: str, limit: int) -> None:
-        if limit == listed_limit(self._models, model):
-            self._refused_limits.pop(model, None)
-        elif model in self._refused_limits or len(self._refused_limits) < REFUSED_LIMITS_MAX:
-            self._refused_limits[model] = limit, time.monotonic() + REFUSED_LIMIT_S
+    def _learn(self, api_key: str, model: str, limit: int) -> None:
+        self._refused_limits.pop((api_key, model), None)
+        if limit != listed_limit(self._models, model):
+            self._refused_limits[api_key, model] = limit, time.monotonic() + REFUSED_LIMIT_S
+        if len(self._refused_limits) > REFUSED_LIMITS_MAX:
+            del self._refused_limits[next(iter(self._refused_limits))]
 
     async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Json]]:
         if response.content_type != "text/event-stream":

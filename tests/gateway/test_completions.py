@@ -136,6 +136,37 @@ def test_any_refusal_gets_a_second_try_whose_size_is_learned(
     assert whole == 122 and second < 0.6 * whole and later == second + 2
 
 
+def test_what_one_caller_or_chat_causes_does_not_shrink_others(
+    gateway: Gateway, model: Model, keys: dict[str, str]
+):
+    broken = [user("An old message that the server cannot parse"), *talk(20)[1:]]
+    model.plays.append((400, {"error": "Failed to parse tool call arguments"}))
+    gateway.chat(broken, model="shared").raise_for_status()
+    model.plays.append((400, {"error": "This model's maximum context length is 1000 tokens."}))
+    body, other = {"model": "shared", "messages": talk(20)}, f"Bearer {keys['other']}"
+    gateway.http.post("/chat/completions", json=body, headers={"Authorization": other})
+
+    gateway.chat(talk(20), model="shared").raise_for_status()
+
+    assert (len(model.requests), model.requests[-1]["messages"]) == (5, talk(20))
+
+
+def test_a_long_question_arrives_whole_or_is_refused(gateway: Gateway, model: Model):
+    long = user("a" + " a" * 3_300)
+    gateway.chat([long], model="gpt-4o").raise_for_status()
+    assert model.requests[-1]["messages"] == [long]
+    refused = gateway.chat([user("word " * 6_000)], model="gpt-4o")
+    assert error_of(refused) == (400, "context_length_exceeded")
+
+
+def test_the_server_judges_a_new_file_and_half_an_emoji_ends_no_chat(alone: Gateway, plain: Model):
+    shown = [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": PICTURE}}]}]
+    assert "Contextstore-Not-Fitted" in alone.chat(shown, model="qwen3").headers
+    assert plain.requests[-1]["messages"] == shown
+    body = json.dumps({"model": "half", "messages": [user("cut \ud83d")]})
+    alone.http.post("/chat/completions", content=body).raise_for_status()
+
+
 def test_a_refusal_at_the_beginning_of_a_stream_counts_too(alone: Gateway, plain: Model):
     error = {"error": {"message": "This model's maximum context length is 2000 tokens."}}
     plain.plays.append([f"data: {json.dumps(error)}\n\n".encode()])

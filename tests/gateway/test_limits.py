@@ -31,6 +31,15 @@ def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gatewa
     assert cached / sum(usage["input_tokens"] for usage in usages) > 0.75
 
 
+def test_a_conversation_keeps_its_opening(gateway: Gateway, model: Model):
+    rules = {"items": [{"role": "user", "content": "RULES"}]}
+    name = gateway.http.post("/conversations", json=rules).json()["id"]
+    for number in range(12):
+        gateway.ask(question(number) * 4, conversation=name)
+    said = str(model.said())
+    assert "RULES" in said and "Question 0:" in said and "Question 1:" not in said
+
+
 @pytest.mark.slow
 def test_a_limit_is_learned_from_one_refusal(node: RunningNode, keys: dict[str, str]):
     with running_model(2_000, lists_limit=False) as model:

@@ -46,6 +46,13 @@ def recordings(gateway: Gateway, outcome: str = r"\w+") -> float:
     return sum(map(float, re.findall(rf'recordings_total{{outcome="{outcome}"}} (\S+)', page)))
 
 
+def test_the_metadata_of_a_request_names_its_user(gateway: Gateway, store: Store):
+    app = App(gateway, store, metadata={"user": "ana", "memory": "false"})
+    app.say(app.say([], "One"), "Two")
+    [chat] = store.list(metadata={"session": app.session})
+    assert (chat.metadata["user"], chat.metadata["memory"]) == ("ana", "false")
+
+
 def test_a_chat_is_one_context_whatever_the_app_rewrites(gateway: Gateway, store: Store):
     app, history = App(gateway, store), []
     for question in ("One", "Two", "Three", "Four"):

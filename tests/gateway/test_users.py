@@ -42,6 +42,13 @@ def test_another_user_cannot_go_on_with_a_chat(gateway: Gateway, model: Model, b
     assert len(model.requests) == asked
 
 
+def test_a_header_of_open_webui_names_the_user(gateway: Gateway):
+    first = gateway.ask("Secret", user="ana")
+    body = {"model": "chat", "input": "Tell me", "previous_response_id": first["id"]}
+    refused = gateway.http.post("/responses", json=body, headers={"X-OpenWebUI-User-Id": "ben"})
+    assert error_of(refused) == MISMATCH
+
+
 def test_a_chat_takes_no_items_of_another_user_by_reference(gateway: Gateway):
     http, items = gateway.http, [reference(gateway.ask("Secret", user="ana")["output"][0])]
     ben = {"metadata": {"user": "ben"}}

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from context_gateway.protocol.errors import Json, invalid
 from context_gateway.protocol.requests import check_setting_size, decode
+from context_windows.messages.shapes import object_or_empty
 
 CEILINGS = ("max_tokens", "max_completion_tokens")
 
@@ -35,14 +36,17 @@ def parse_chat_request(data: bytearray) -> ChatRequest:
 
 
 def chat_names(members: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
-    """The `user` and the `session` that a request names, in either API."""
+    """The `user` and the `session` that a request of either API names, and `memory` if off."""
+    metadata = object_or_empty(members.get("metadata"))
     users = [
         members.get("user"),
+        metadata.get("user"),
         *map(headers.get, _USER_HEADERS),
         members.get("safety_identifier"),
     ]
     sessions = [*map(headers.get, _SESSION_HEADERS), members.get("prompt_cache_key")]
-    return {
+    private = {"memory": "false"} if metadata.get("memory") in (False, "false") else {}
+    return private | {
         name: found[0][:NAME_CHARS_MAX]
         for name, given in (("user", users), ("session", sessions))
         if (found := [each for each in given if each and type(each) is str and each.isprintable()])

@@ -45,6 +45,12 @@ def opening_count(history: Sequence[Json]) -> int:
     return max(1, count)
 
 
+def opening_digest(history: Sequence[Json]) -> str:
+    """Tells most chats apart from their second turn on. Nothing is stored under it."""
+    said = [each for each in history[: 2 * OPENING_MAX] if not _is_system(each)]
+    return _digest([_text(each)[:1_000] for each in said[: opening_count(history) + 1]])
+
+
 class Answers(NamedTuple):
     """The answers of a model in a history, oldest first. Neighbouring items are one answer."""
 

@@ -151,7 +151,8 @@ def content_text(content: str | list[Json]) -> str:
     """The text of a message, in either API."""
     if isinstance(content, str):
         return content
-    return "".join([str(part.get("text") or part.get("refusal") or "") for part in content])
+    parts = map(object_or_empty, content)
+    return "".join([str(part.get("text") or part.get("refusal") or "") for part in parts])
 
 
 def as_listed(item: Json) -> Json:

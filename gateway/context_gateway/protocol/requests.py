@@ -1,5 +1,6 @@
 """Reads the body of `POST /v1/responses`, and says what the model and the caller get of it."""
 
+import json
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -9,6 +10,7 @@ from msgspec import Meta
 from context_gateway.protocol.errors import ApiError, Json, invalid, unsupported
 from context_gateway.protocol.items import COMPACTION, REFERENCE, loaded_tools, parse_items
 from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
+from context_windows.api.sdk_objects import to_json
 
 Truncation = Literal["auto", "disabled"]
 Metadata = Annotated[dict[str, str], Meta(max_length=16)]
@@ -177,12 +179,18 @@ class Request:
 def decode(data: bytearray, shape: type[Shape]) -> Shape:
     """The JSON of a body. Raises `ApiError`."""
     try:
-        return msgspec.json.decode(data or b"{}", type=shape)
+        try:
+            return msgspec.json.decode(data or b"{}", type=shape)
+        except msgspec.DecodeError as error:
+            if isinstance(error, msgspec.ValidationError) or b"\\ud" not in data:
+                raise
+            # JavaScript may cut a text inside an emoji, and the half stays in the history.
+            return msgspec.json.decode(to_json(json.loads(data), "body"), type=shape)
     except msgspec.ValidationError as error:
         text, _, path = str(error).partition(" - at `$.")
         param = path.rstrip("`") or None
         raise invalid(f"{param or 'The body'} is invalid: {text}.", param) from None
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, RecursionError, ValueError) as error:
         raise invalid(f"The body must be a JSON object in UTF-8: {error}.") from None
 
 

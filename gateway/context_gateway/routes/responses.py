@@ -171,6 +171,8 @@ async def cancel(request: web.Request) -> web.Response:
 async def _parse(request: web.Request) -> Request:
     truncation = request.app[SERVICES].settings.truncation
     asked = await parsed(request, lambda body: parse_request(body, truncation))
+    if not asked.user:
+        asked.body.user = chat_names({}, request.headers).get("user")
     if TENANT not in request:
         asked.body.store = False
     return asked
