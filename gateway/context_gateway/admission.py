@@ -21,6 +21,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import filterfalse, starmap
 from operator import mul
+from traceback import clear_frames
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -122,9 +123,11 @@ class Admission:
                 self.body_bytes_max if length is None else length, pieces, body, lease
             )
             yield body
+        except ApiError as error:
+            clear_frames(error.__traceback__)  # They are in a cycle, and may have much.
+            raise
         finally:
-            self._working.give_back(lease.taken_bytes)
-            self._ended_bytes += lease.taken_bytes
+            self._end(lease.taken_bytes)
             lease.taken_bytes = 0
             _lease.reset(token)
             with suppress(BufferError):  # A thread still reads it.
@@ -148,9 +151,6 @@ class Admission:
             lease.taken_bytes, lease.used_bytes = needed, weight.size_bytes
         finally:
             self._reading.give_back(length)
-        if self._ended_bytes > self._working.size_bytes // 4:
-            self._ended_bytes = 0
-            _THREADS[-1].submit(_release_memory)
 
     async def _read(self, pieces: AsyncIterable[bytes], body: bytearray) -> None:
         try:
@@ -161,6 +161,14 @@ class Admission:
                         raise self._too_large()
         except TimeoutError:
             raise ApiError(408, "request_timeout", "The body did not come in time.") from None
+
+    def _end(self, taken_bytes: int) -> None:
+        self._ended_bytes += taken_bytes
+        if self._ended_bytes > self._working.size_bytes // 4:
+            self._ended_bytes = 0
+            # After the request has unwound, and before those that wait go on.
+            asyncio.get_running_loop().call_soon(_THREADS[-1].submit, _release_memory)
+        self._working.give_back(taken_bytes)
 
     def _too_large(self) -> ApiError:
         return ApiError(

@@ -214,10 +214,10 @@ class Upstream:
     async def _pieces(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
         """Answers that come faster than they are read take turns, and so stall no others."""
         async for piece in response.content.iter_chunked(PIECE_BYTES):
-            yield piece
             if len(piece) == PIECE_BYTES:
                 async with self._backlog:
                     await asyncio.sleep(0)
+            yield piece
 
     async def _refusal(self, response: aiohttp.ClientResponse) -> ApiError:
         data = await _beginning(response, ERROR_BYTES_MAX)

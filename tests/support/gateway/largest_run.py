@@ -154,6 +154,7 @@ class _Run:
         if not self._stored_id:
             body = largest_body("history", "stored", UNLIMITED, self._limits)
             async with self._http.post(f"{self.url}/responses", data=_pieces(body)) as response:
+                assert response.ok, await response.text()
                 self._stored_id = re.findall(r"resp_\w+", await response.text())[0]
         return self._stored_id
 
