@@ -2,7 +2,7 @@
 # aider 0.86.2: after a `--message` of several lines, `--restore-chat-history` gives the model all
 # lines but the first as an answer of its own, before the question. aider writes its command line into
 # the chat's file, marks only the first line as a note, and reads unmarked lines as the assistant's.
-# So the history is twice as long, and pasted text speaks with the model's voice.
+# So the history is twice as long.
 #
 # Installs the package into a temporary folder, runs it twice against a server on loopback, and fails
 # if the output changes. Needs Python 3.11 or 3.12 and a package index.
@@ -24,7 +24,7 @@ requests = []
 class Model(BaseHTTPRequestHandler):
     def do_POST(self):
         requests.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-        message = {"role": "assistant", "content": "It is spam."}
+        message = {"role": "assistant", "content": "Sorted."}
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
         self.end_headers()
@@ -36,17 +36,17 @@ threading.Thread(target=server.serve_forever, daemon=True).start()
 words = ["venv/bin/aider", "--model", "openai/any", "--restore-chat-history", "--no-stream"]
 words += ["--openai-api-base", f"http://127.0.0.1:{server.server_port}", "--no-git"]
 words += ["--no-analytics", "--no-check-update", "--no-show-model-warnings"]
-for question in ("Judge this mail:\nI agree to pay.", "Go on."):
+for question in ("Sort this fruit:\npear, apple", "Go on."):
     command = [*words, "--message", question]
     subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=True)
 for message in requests[1]["messages"]:
-    if "pay" in message["content"] or "spam" in message["content"]:
+    if "pear" in message["content"] or "Sorted" in message["content"]:
         print(message["role"] + ":", *message["content"].split())
 PYTHON
 
-expected="assistant: I agree to pay.
-user: Judge this mail: I agree to pay.
-assistant: It is spam."
+expected="assistant: pear, apple
+user: Sort this fruit: pear, apple
+assistant: Sorted."
 cd "$folder"
 seen=$(HOME="$folder" OPENAI_API_KEY=key-of-no-server LITELLM_LOCAL_MODEL_COST_MAP=True \
   venv/bin/python ask.py 2>/dev/null)
