@@ -214,7 +214,7 @@ def hold_chunk(json: bytes | bytearray) -> None:
         choices = _decode_chunk(json).choices or ()
         kept = b"".join([part for one in choices for part in (one.delta, one.logprobs)])
     inner = kept.count(b"{", 1) + kept.count(b"[")
-    hold(ANSWER_COPIES * len(kept) + VALUE_BYTES * inner)
+    hold(ANSWER_COPIES * len(kept) + 3 * VALUE_BYTES * inner)  # They are joined in copies.
 
 
 def used_bytes() -> int:
