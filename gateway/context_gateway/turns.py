@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
-from context_gateway.admission import hold, used_bytes
+from context_gateway.admission import hold, in_thread_if_large, used_bytes
 from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
@@ -277,7 +277,8 @@ class Turn:
             return
         (chain, opened), request, mark = self._stored, self._request, ""
         if place.is_guessed or (place.chain is None and not request.names_stored):
-            mark = newest_mark([*request.items, *output.items], request.user)
+            history = [*request.items, *output.items]
+            mark = await in_thread_if_large(lambda: newest_mark(history, request.user))
         if is_new:
             marked = {"default_metadata": {MARK: mark}} if mark else {}
             await writes.change(chain, {"retention": None, **marked})

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from context_gateway.admission import in_thread_if_large
 from context_gateway.chains.chain import Chain, Record, Stored, stored_response
 from context_gateway.chains.recognition import find_by_answers
 from context_gateway.chains.tenants import Known, Tenant
@@ -75,7 +76,8 @@ async def find_place(tenant: Tenant | None, request: Request, *, may_assume: boo
 async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) -> Place:
     """Its items still have their references."""
     previous, items = request.body.previous_response_id, request.items
-    digests = prefix_digests(request.conversation or previous or "", items)
+    seed = request.conversation or previous or ""
+    digests = await in_thread_if_large(lambda: prefix_digests(seed, items))
     chain, stored, parent_seq = None, None, 0
     if may_assume and (group := group_of(previous)):
         chain = Chain(tenant, group.chain)

@@ -9,6 +9,7 @@ from contextlib import aclosing
 
 import msgspec
 
+from context_gateway.admission import in_thread_if_large
 from context_gateway.chains.chain import Chain, Stored, stored_response
 from context_gateway.chains.tenants import Tenant
 from context_gateway.protocol.errors import Json
@@ -43,8 +44,8 @@ async def find_by_answers(
     tenant: Tenant, items: list[Json], user: str | None
 ) -> tuple[Chain, Stored, list[Json]] | None:
     """The last stored response of a history, and the items after it."""
-    answers = answers_in(items)
-    marks = answer_marks(items, answers, user)
+    answers = await in_thread_if_large(lambda: answers_in(items))
+    marks = await in_thread_if_large(lambda: answer_marks(items, answers, user))
     ends = dict(zip(marks, answers.ends, strict=True))
     for number in answers.anchors():
         page = await tenant.store.list_page(metadata={MARK: marks[number + 1]}, limit=1)

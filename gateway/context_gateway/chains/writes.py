@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from context_gateway.admission import briefly
+from context_gateway.admission import briefly, in_thread_if_large
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.places import Place
 from context_gateway.chains.retries import Attempt
@@ -111,7 +111,8 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
     parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
     request = [parent_seq, items, [settings.get(name) for name in OF_REQUEST]]
     group = Group(chain.id, digest_text(msgspec.json.encode(request)), INPUT)
-    batches, context = [*_batches(group, items)], chain.tenant.store.context(chain.id, **settings)
+    batches = await in_thread_if_large(lambda: [*_batches(group, items)])
+    context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
         window = None
         if len(batches) == 1:
