@@ -234,7 +234,7 @@ export class Store {
   }
 
   /** The prefix, limits and usage of the API key (`GET /key`). */
-  async key(): Promise<KeyResponse> {
+  async key(): Promise<KeyResponse & Required<Pick<KeyResponse, "usage">>> {
     return read(await this.shared.exchange.send({ method: "GET", path: "/v1/key" }));
   }
 
