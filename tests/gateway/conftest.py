@@ -48,8 +48,9 @@ def shared_model() -> Iterator[Model]:
         yield model
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def model(shared_model: Model) -> Model:
+    """No test gets an answer that an earlier one has left unplayed."""
     shared_model.plays.clear()
     shared_model.requests.clear()
     shared_model.cancelled.clear()
