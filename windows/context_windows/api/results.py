@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
-from context_windows.api.sdk_objects import with_bytes
 from context_windows.formats import ProviderWindow
+from context_windows.formats.dialects.bedrock import with_bytes
 
 _ARGUMENTS = ("system", "instructions", "messages", "input", "tools", "toolConfig")
 

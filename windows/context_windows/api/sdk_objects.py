@@ -1,7 +1,6 @@
 """Turns the objects of an SDK into JSON and back, without importing any SDK."""
 
 import json
-from base64 import b64decode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -58,20 +57,6 @@ def to_json(value: Any, field: str) -> bytes:
             return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidRequest(f"{field} cannot be written as JSON: {error}.", field=field) from None
-
-
-def with_bytes(value: Any, name: str = "") -> Any:
-    """A part of a request for Bedrock as boto3 takes it: with bytes where JSON has base64."""
-    if name in ("input", "json", "metadata"):  # These are the application's own.
-        return value
-    if isinstance(value, dict):
-        return {member: with_bytes(each, member) for member, each in value.items()}
-    if isinstance(value, list):
-        return [with_bytes(each) for each in value]
-    if name in ("bytes", "redactedContent") and isinstance(value, str):
-        with suppress(ValueError):
-            return b64decode(value + "==", b"-_")
-    return value
 
 
 def _as_row(element: Any) -> Any:

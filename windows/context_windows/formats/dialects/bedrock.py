@@ -7,8 +7,10 @@ as in Bedrock's own JSON.
 """
 
 import re
+from base64 import b64decode
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -472,3 +474,17 @@ def _is_carried(media: Media) -> bool:
 
 def _is_own(piece: Piece) -> bool:
     return source_format(piece.message) == "bedrock"
+
+
+def with_bytes(value: Any, name: str = "") -> Any:
+    """A part of a request for Bedrock as boto3 takes it: with bytes where JSON has base64."""
+    if name in ("input", "json", "metadata"):  # These are the application's own.
+        return value
+    if isinstance(value, dict):
+        return {member: with_bytes(each, member) for member, each in value.items()}
+    if isinstance(value, list):
+        return [with_bytes(each) for each in value]
+    if name in ("bytes", "redactedContent") and isinstance(value, str):
+        with suppress(ValueError):
+            return b64decode(value + "==", b"-_")
+    return value
