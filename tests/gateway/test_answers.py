@@ -13,6 +13,8 @@ from context_gateway.protocol.outputs import Output
 from support.gateway.gateways import Gateway, error_of
 from support.gateway.model_server import Json, Model, Step, call, chunk, end, text
 
+pytestmark = pytest.mark.slow
+
 CITY = {"type": "function", "name": "weather", "parameters": {"required": ["city"]}}
 
 
@@ -92,7 +94,6 @@ VALUES = st.recursive(
 OBJECTS = st.dictionaries(NAMES, VALUES, max_size=3)
 
 
-@pytest.mark.slow
 @given(st.lists(OBJECTS | OBJECTS.map(lambda each: {"tool_calls": [each]}), max_size=4))
 def test_no_shape_of_a_chunk_is_a_crash(deltas: list[Json]):
     answer, output = Answer(), Output(Group(new_chain(), "", ""), {}, "chat")

@@ -24,6 +24,8 @@ from support.gateway.gateways import user
 from support.gateway.model_server import Json
 from support.nodes.processes import SMALL, running_node
 
+pytestmark = pytest.mark.slow
+
 TASKS = [f"Question {number}: read the next notes." for number in range(1, 5)]
 LETTERS = [f"Question {number}: {prose(number, 1_300)}" for number in range(1, 21)]
 READ: Json = {"name": "read", "parameters": {"type": "object"}}
@@ -172,7 +174,6 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
         yield rig
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize(
     "session",
     [
@@ -203,7 +204,6 @@ def test_a_history_that_fits_arrives_whole_under_a_high_ceiling(
     assert rig.run(session).misses == []
 
 
-@pytest.mark.slow
 def test_a_history_of_8_mb_gets_an_answer_with_its_leading_messages_and_its_task(rig: Rig) -> None:
     assert rig.run(HUGE_HISTORY).misses == []
 

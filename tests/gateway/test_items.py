@@ -9,6 +9,8 @@ from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, user
 from support.gateway.model_server import Json, Model, call, end
 
+pytestmark = pytest.mark.slow
+
 SEARCH = {"type": "tool_search", "execution": "client", "parameters": {"type": "object"}}
 SKY = {"type": "namespace", "name": "sky", "tools": [{**WEATHER, "defer_loading": True}]}
 ADDED = {"type": "additional_tools", "role": "developer", "tools": [{**SKY, "name": "functions"}]}

@@ -1,8 +1,12 @@
 """A history of the Responses API whose answers have lost their ids, as Open WebUI sends it."""
 
+import pytest
+
 from contextstore import Store
 from support.gateway.gateways import Gateway, context_of, user
 from support.gateway.model_server import Json, Model
+
+pytestmark = pytest.mark.slow
 
 
 def answer(response: Json) -> Json:

@@ -6,6 +6,8 @@ from context_windows import fit
 from support.gateway.gateways import WEATHER, Gateway, user
 from support.gateway.model_server import Json, Model, call, chunk, end, text
 
+pytestmark = pytest.mark.slow
+
 pytestmark = pytest.mark.parametrize("store", [False, True])
 
 GOOGLE = {"extra_content": {"google": {"thought_signature": "SIGNED"}}}

@@ -7,6 +7,8 @@ import pytest
 from support.gateway.gateways import Gateway, error_of, user
 from support.gateway.model_server import Model, Step, chunk, end, text
 
+pytestmark = pytest.mark.slow
+
 COMMENT = b": PROCESSING\n\n"
 TOO_LONG = {"error": {"code": "context_length_exceeded", "message": "too long"}}
 

@@ -6,6 +6,8 @@ from context_windows import fit
 from support.gateway.gateways import Gateway, user
 from support.gateway.model_server import Json, Model, call, end
 
+pytestmark = pytest.mark.slow
+
 QUERY = {"type": "function", "name": "query", "parameters": {"type": "object"}}
 
 
