@@ -18,6 +18,7 @@ from support.archive.archive_calls import (
     history,
     metric,
     query,
+    wait_for_tables,
 )
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import ask, wait_archived
@@ -83,12 +84,13 @@ def test_a_node_that_is_killed_repeatedly_leaves_no_gap(dsn: str, tmp_path: Path
             "3",
             CONTEXTSTORE_ARCHIVE_POSTGRES=dsn,
         ) as node:
+            wait_for_tables(dsn)
             for number in range(12):
                 append(node, f"talk-{number % 3}", f"life {life} message {number}")
             node.send(signal.SIGKILL)
             node.wait_end()
             for number in range(3):
-                seqs = [seq for (seq,) in query(dsn, SEQS, f"talk-{number}")] if life else []
+                seqs = [seq for (seq,) in query(dsn, SEQS, f"talk-{number}")]
                 assert seqs == list(range(1, len(seqs) + 1)), "a gap"
     with running_node(tmp_path / "data", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
         for number in range(3):
@@ -148,6 +150,7 @@ def test_a_new_leader_continues_where_the_dead_one_stopped(dsn: str, tmp_path: P
             )
 
         wait_until(is_whole, "every shard to have three voters")
+        wait_for_tables(dsn)
         for turn, victim in enumerate(("n1", "n2")):
             for number in range(30):
                 append(nodes["n3"], f"talk-{number % 6}", f"turn {turn} message {number}")

@@ -11,7 +11,7 @@ import pytest
 
 from context_node.jobs.archive import schema
 from support.api.cluster_calls import call
-from support.archive.archive_calls import query
+from support.archive.archive_calls import query, wait_for_tables
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import (
     QUICK,
@@ -276,6 +276,7 @@ def test_the_new_cluster_archives_into_its_own_schema(lost: Lost, dsn: str, tmp_
         tmp_path / "new", *QUICK, "--archive-schema", "second", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
     ) as node:
         assert restore(node, dsn).returncode == 0
+        wait_for_tables(dsn, "second")
         wait_until(
             lambda: query(dsn, "SELECT count(*) FROM second.contexts") == [(len(lost.contexts),)],
             "it to be archived again",
@@ -320,12 +321,7 @@ def test_an_empty_archive_restores_an_empty_cluster(
     dsn: str, node: RunningNode, tmp_path: Path
 ) -> None:
     with running_node(tmp_path / "old", *QUICK, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn):
-        wait_until(
-            lambda: (
-                query(dsn, "SELECT to_regclass('contextstore.contexts') IS NOT NULL") == [(True,)]
-            ),
-            "the schema",
-        )
+        wait_for_tables(dsn)
     done = restore(node, dsn)
     assert done.returncode == 0, done.stderr
     assert b"Restored 0 contexts" in done.stdout

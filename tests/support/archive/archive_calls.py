@@ -21,6 +21,12 @@ def query(dsn: str, statement: str, *values: Any) -> list[Any]:
     return asyncio.run(archive_rows.query(dsn, statement, *values))
 
 
+def wait_for_tables(dsn: str, schema: str = "contextstore") -> None:
+    """Wait until a node has created its tables. It takes requests before that."""
+    exists = "SELECT to_regclass($1) IS NOT NULL"
+    wait_until(lambda: query(dsn, exists, f"{schema}.messages") == [(True,)], "the tables")
+
+
 @contextmanager
 def open_transaction(dsn: str, statement: str, *values: Any) -> Iterator[None]:
     """Run a statement in a transaction that keeps its locks until the block ends, and then roll it
