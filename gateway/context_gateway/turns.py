@@ -135,8 +135,9 @@ class Turn:
         if self._tenant is None or not self._request.is_stored:
             return None
         self._attempt = self._attempt.at(self._request, place)
-        keyed = await retries.earlier_response(self._tenant, place, self._attempt)
-        return keyed or await retries.retried_response(place, self._attempt)
+        asked = self._tenant, place, self._attempt
+        keyed = await retries.earlier_response(*asked)
+        return keyed or await retries.retried_response(*asked, self._request.user)
 
     async def _learn_model(self) -> None:
         if find_rules("openai", self._settings.model_family or self._request.model).tools:

@@ -128,8 +128,21 @@ def test_a_marked_retry_gets_the_response_behind_its_parent(gateway: Gateway):
     assert len({lost["id"], regenerated["id"], other["id"]}) == 3
 
 
-@pytest.mark.parametrize("kind", ["first", "conversation"])
-def test_a_marked_retry_is_not_taken_for_a_request_that_looks_alike(gateway: Gateway, kind: str):
-    place = place_of(gateway, kind)
-    first, second = (post(gateway, each, "Yes", **place).json() for each in ({}, RETRY))
-    assert first["id"] != second["id"]
+@pytest.mark.parametrize("kind", ["first", "conversation", "fork"])
+def test_a_marked_retry_gets_the_response_that_was_lost(gateway: Gateway, store: Store, kind: str):
+    asked = place_of(gateway, kind) | {"user": uuid4().hex}
+    lost, before = post(gateway, {}, "Two", **asked).json(), store.key()
+    assert post(gateway, RETRY, "Two", **asked).json() == lost and store.key() == before
+    assert post(gateway, {}, "Two", **asked).json()["id"] != lost["id"]
+
+
+def test_a_marked_retry_is_not_taken_for_a_request_that_looks_alike(gateway: Gateway, model: Model):
+    for one, other in ({}, {}), ({"user": "ana"}, {"user": "ben"}):
+        first = post(gateway, {}, "Yes", **one).json()
+        assert post(gateway, RETRY, "Yes", **other).json()["id"] != first["id"]
+
+    place = place_of(gateway, "conversation")
+    first = post(gateway, {}, "Yes", **place).json()
+    model.plays.append((500, "broken"))
+    assert post(gateway, {}, "Yes", **place).status_code == 502
+    assert post(gateway, RETRY, "Yes", **place).json()["id"] != first["id"]

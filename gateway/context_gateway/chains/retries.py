@@ -5,6 +5,7 @@ the key and the body, so a repeat finds them. As in the store, a key holds withi
 requests that begin a chat count as one.
 """
 
+import time
 from dataclasses import dataclass, replace
 
 import msgspec
@@ -12,10 +13,16 @@ import msgspec
 from context_gateway.chains.chain import Chain, stored_response
 from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Tenant
+from context_gateway.chains.users import USER
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import CHAIN_CHARS, Group, digest_text, new_chain, random_text
 from context_gateway.protocol.requests import Request
 from contextstore import Conflict
+
+RETRY_S = 660
+"""How long after a request its retry may come. OpenAI's SDKs wait ten minutes for an answer."""
+
+RETRIED_CHATS_MAX = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,17 +85,30 @@ async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Js
     return await chain.whole(stored) if (stored := stored_response(message)) else None
 
 
-async def retried_response(place: Place, attempt: Attempt) -> Json | None:
-    """For a retry without a key: the newest response of its chain, if that answers an equal request
-    behind the same parent. Other requests may only look alike: two users can send the same first
-    question, and a user can say "yes" twice in a conversation."""
-    if attempt.key or not attempt.is_retry or place.chain is None:
+async def retried_response(
+    tenant: Tenant, place: Place, attempt: Attempt, user: str | None
+) -> Json | None:
+    """For a retry without a key: the newest response of its chat, if that has just answered an
+    equal request. A first question has no chat, so it is looked for in the newest ones of its
+    `user`. Without a user it is not, because two people can ask the same."""
+    if attempt.key or not attempt.is_retry:
         return None
-    stored = stored_response(await place.chain.newest())
-    if stored is None or "conversation" in stored.record.response:
-        return None
-    is_equal = (stored.record.request, stored.record.parent_seq) == (attempt.body, place.parent_seq)
-    return await place.chain.whole(stored) if is_equal else None
+    chains = [place.chain] if place.chain and not place.needs_fork else []
+    if user and not chains:
+        page = await tenant.store.list_page(
+            "conv_", metadata={USER: user}, newest_first=True, limit=RETRIED_CHATS_MAX
+        )
+        chains = [Chain(tenant, each.id) for each in page.contexts]
+    for chain in chains:
+        # An input behind the response is from an attempt that has failed.
+        last = await chain.context.page(limit=1, branch="all", media="reference")
+        stored = stored_response(last.messages[-1] if last.messages else None)
+        if stored and stored.record.request == attempt.body:
+            response = stored.record.response
+            is_behind_parent = chain is place.chain and "conversation" not in response
+            if is_behind_parent or time.time() - response["created_at"] < RETRY_S:
+                return await chain.whole(stored)
+    return None
 
 
 def answered_twice() -> ApiError:
