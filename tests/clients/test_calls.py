@@ -114,6 +114,15 @@ def test_an_answer_without_a_word_ends_a_turn(chat: Context) -> None:
     assert turn.answer == ""
 
 
+def test_the_calls_that_geminis_sdk_has_run_itself_are_appended(chat: Context) -> None:
+    question = {"role": "user", "parts": [{"text": "Is it warm?"}]}
+    call = {"role": "model", "parts": [{"function_call": {"name": "weather", "args": {}}}]}
+    result = {"role": "user", "parts": [{"function_response": {"name": "weather", "response": {}}}]}
+    answer = {"candidates": [{"content": {"role": "model", "parts": [{"text": "Yes."}]}}]}
+    chat.append(question, answer | {"automatic_function_calling_history": [question, call, result]})
+    assert [*chat.history("gemini")][:-1] == [question, call, result]
+
+
 def test_a_list_of_results_may_be_empty(chat: Context) -> None:
     assert chat.append(QUESTION, []).seq == 1
     with pytest.raises(TypeError, match="no message"):

@@ -230,6 +230,19 @@ def test_objects_and_whole_responses_are_messages() -> None:
     assert [(each["index"], each["seq"]) for each in window.omitted] == [(6, 9)]
 
 
+def test_the_calls_that_geminis_sdk_has_run_itself_stay() -> None:
+    question = {"role": "user", "parts": [{"text": "Is it warm?"}]}
+    call = {"role": "model", "parts": [{"function_call": {"name": "weather", "args": {}}}]}
+    result = {"name": "weather", "response": {"result": 31}}
+    ran = [call, {"role": "user", "parts": [{"function_response": result}]}] * 2
+    answer = {"role": "model", "parts": [{"text": "Yes."}]}
+    response = {
+        "candidates": [{"content": answer}],
+        "automatic_function_calling_history": [question, *ran],
+    }
+    assert fit([question, response], model=MODEL) == fit([question, *ran, answer], model=MODEL)
+
+
 def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
         database.row_factory = sqlite3.Row

@@ -38,7 +38,11 @@ function open(given: any): JsonObject[] {
       const content = given.candidates[0]?.content;
       const parts = content?.parts ?? [{ text: "" }];
       const message = signed(content && { ...content, parts }, given.modelVersion);
-      return charged([message], given.usageMetadata);
+      // The calls that the SDK has run itself. Its list of them begins with the request.
+      const turns = given.automaticFunctionCallingHistory ?? [];
+      let start = turns.length;
+      while (start >= 2 && turns[start - 1].parts?.[0]?.functionResponse) start -= 2;
+      return charged([...turns.slice(start), message], given.usageMetadata);
     }
     if (given.stopReason && given.output?.message) {
       const { message } = given.output; // Bedrock

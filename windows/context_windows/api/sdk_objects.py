@@ -94,6 +94,7 @@ def _answers_in(value: dict[str, Any], field: str) -> Iterator[Any]:
         message = {**_first(value, "choices", "message", field), "role": "assistant"}
         yield _with_model(message, value.get("model"))
     elif "candidates" in value:  # Gemini, whose empty or blocked answer has no parts
+        yield from _automatic_calls(value, field)
         message = _first(value, "candidates", "content", field)
         message = {"role": "model", **message, "parts": message.get("parts") or [{"text": ""}]}
         yield _with_model(message, value.get("model_version") or value.get("modelVersion"))
@@ -114,6 +115,21 @@ def _first(response: dict[str, Any], options: str, member: str, field: str) -> d
         case [dict(), *_] if options == "candidates":
             return {}
     raise InvalidRequest(f"{field} has no message in {options}[0].{member}.", field=field)
+
+
+def _automatic_calls(response: dict[str, Any], field: str) -> list[Any]:
+    """The calls that Gemini's SDK has run itself, each with its result. Its list of them begins
+    with the request."""
+    turns = response.get("automatic_function_calling_history") or []
+    turns = msgspec.json.decode(to_json(turns, field))
+    start = len(turns) if isinstance(turns, list) else 0
+    while start >= 2:
+        match turns[start - 1]:
+            case {"parts": [{"function_response": dict()}, *_]}:
+                start -= 2
+            case _:
+                break
+    return turns[start:] if isinstance(turns, list) else []
 
 
 def _with_model(message: dict[str, Any], model: Any) -> dict[str, Any]:

@@ -61,7 +61,8 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
         message = _first(value, "candidates", "content")
         # Without a word, there are no parts.
         message = _signed({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
-        return [with_usage(message, value.get("usage_metadata") or value.get("usageMetadata"))]
+        usage = value.get("usage_metadata") or value.get("usageMetadata")
+        return [*_automatic_calls(value), with_usage(message, usage)]
     if "stopReason" in value and isinstance(value.get("output"), dict):  # Bedrock
         message = value["output"]["message"]
         message = {**message, "content": message["content"] or [{"text": ""}]}
@@ -80,6 +81,16 @@ def _first(response: JsonObject, choices: str, message: str) -> JsonObject:
     if not isinstance(found, dict):
         raise TypeError(f"The response has no message in {choices}[0].{message}.")
     return found
+
+
+def _automatic_calls(response: JsonObject) -> list[JsonObject]:
+    """The calls that Gemini's SDK has run itself, each with its result. Its list of them begins
+    with the request."""
+    turns = [*map(json_value, response.get("automatic_function_calling_history") or ())]
+    start = len(turns)
+    while start >= 2 and any(p.get("function_response") for p in turns[start - 1]["parts"] or ()):
+        start -= 2
+    return turns[start:]
 
 
 def _signed(message: JsonObject, model: Any) -> JsonObject:
