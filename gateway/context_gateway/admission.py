@@ -104,7 +104,7 @@ class Admission:
     """`memory_bytes` is the limit of the whole process."""
 
     def __init__(self, memory_bytes: int) -> None:
-        self.body_bytes_max = min(BODY_BYTES_MAX, memory_bytes // 28)
+        self.body_bytes_max = min(BODY_BYTES_MAX, memory_bytes // 30)
         self.weight_max = Weight(memory_bytes // 4096, 2 * self.body_bytes_max)
         self._reading, self._working = _Pool(memory_bytes // 16), _Pool(memory_bytes * 3 // 11)
         self._ended_bytes = 0

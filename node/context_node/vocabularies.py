@@ -8,6 +8,7 @@ Importing this module makes the library use these counters in the whole process.
 """
 
 import ctypes
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
@@ -23,6 +24,8 @@ WORDS_MAX: Final = 56 * 1024
 """Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
 instance after random text, is emptied and fills again with the words in use."""
 
+_POSSESSIVE = re.compile(r"([+?*]|\d})\+")
+
 
 async def load(tokenizer: str) -> None:
     """Load a tokenizer in a thread; call this before counting on the event loop. Does not pause if
@@ -32,9 +35,8 @@ async def load(tokenizer: str) -> None:
 
 
 def use_least_memory() -> None:
-    """Give o200k_base a table too, which saves 32 MiB, and 58 while it loads. The pattern of
-    cl100k_base has possessive quantifiers, which a table cannot take."""
-    tokenizers.use_counters(partial(build_counters, by_tiktoken=("cl100k_base",)))
+    """Give OpenAI's encodings a table too, which saves about 50 MiB."""
+    tokenizers.use_counters(partial(build_counters, by_tiktoken=()))
 
 
 def build_counters(
@@ -51,8 +53,11 @@ def build_counters(
 
 
 def token_table(vocabulary: str) -> TokenTable:
-    """A new table of a vocabulary other than cl100k_base."""
-    patterns = _without_look_ahead(VOCABULARIES[vocabulary].alternatives)
+    """A new table of one of `VOCABULARIES`."""
+    alternatives = VOCABULARIES[vocabulary].alternatives
+    if vocabulary == "cl100k_base":  # A DFA has no possessive quantifiers. These only save time.
+        alternatives = tuple([_POSSESSIVE.sub(r"\1", each) for each in alternatives])
+    patterns = _without_look_ahead(alternatives)
     return TokenTable(tokenizers.packed_ranks(vocabulary), list(patterns))
 
 

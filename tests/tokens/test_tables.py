@@ -21,7 +21,7 @@ from context_windows.tokens.vocabularies import VOCABULARIES
 from support.machine.effort import examples
 
 TEXTS = tomllib.loads((Path(__file__).parent / "texts.toml").read_text("utf-8"))
-NAMES = [name for name in reversed(VOCABULARIES) if name != "cl100k_base"]
+NAMES = [*reversed(VOCABULARIES)]
 each_table = pytest.mark.parametrize("name", NAMES)
 table = cache(vocabularies.token_table)
 
