@@ -311,6 +311,25 @@ def sizes(table: dict[str, dict[str, Any]]) -> dict[str, tuple[int, int]]:
     return dict(sorted(found.items()))
 
 
+def price_steps(table: dict[str, dict[str, Any]]) -> dict[str, int]:
+    """By name, the smallest size of a request above which its maker charges more for a token."""
+    found: dict[str, int] = {}
+    for full_name in listed(table):
+        facts, name = table[full_name], read_name(full_name).dated
+        prices = {
+            1000 * int(above[1]): price
+            for key, price in facts.items()
+            if (above := re.fullmatch(r"input_cost_per_token_above_(\d+)k_tokens", key))
+        }
+        for tier in facts.get("tiered_pricing", ()):
+            prices[int(tier["range"][0])] = tier.get("input_cost_per_token", 0)
+        least = prices.get(0) or facts.get("input_cost_per_token") or 0
+        if facts.get("litellm_provider") in MAKERS:
+            for size in [size for size, price in prices.items() if size and price > least]:
+                found[name] = min(size, found.get(name, size))
+    return dict(sorted(found.items()))
+
+
 def media(table: dict[str, dict[str, Any]]) -> dict[str, list[str]]:
     """`MEDIA`, behind the names of which litellm knows more at their makers. A flag that litellm
     lacks takes nothing away: many entries are incomplete."""
@@ -337,7 +356,7 @@ def smaller_at_hosts(
     """The sizes of the names whose budget would be too large without a line of their own."""
     found = {}
     for name, size in sorted(listed(table).items()):
-        budget = catalog.find_model(name, ours).budget_tokens or Defaults().token_budget
+        budget = catalog.find_model(name, ours).window_tokens_max or Defaults().token_budget
         if budget > size[0]:
             print(f"{name}: {size[0]:,} tokens, not {budget:,}")
             found[name.lower()] = size
@@ -363,6 +382,8 @@ def lines(table: dict[str, dict[str, Any]], version: str) -> list[str]:
     made += [f'"{pattern}" = {json.dumps(kinds)}' for pattern, kinds in media(table).items()]
     made += _sizes("[tokens] # of a request, and of an answer", sizes(table))
     made += _sizes("[newer] # the most for other names", NEWER)
+    made += ["", "[price_steps] # above so many tokens, each token of a request costs more"]
+    made += [f'"{name}" = {size}' for name, size in price_steps(table).items()]
     hosts = smaller_at_hosts(table, tomllib.loads("\n".join(made)))
     return made + _sizes("[hosts] # that offer less, by the whole name", hosts)
 

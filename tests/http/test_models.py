@@ -298,3 +298,13 @@ async def test_the_usage_of_another_request_calibrates_nothing(
         used, billed = (await converse(api, factor, writer, **usage))[-1]
 
         assert billed == round(factor * used)
+
+
+async def test_the_default_budget_ends_below_a_price_step_and_an_own_one_stays(
+    tmp_path: Path,
+) -> None:
+    async with node_api(tmp_path) as api:
+        assert (await configured(api, model="gpt-5.6"))["token_budget"] == 266_560
+        await configured(api, model="gpt-5.2", token_budget=500_000)
+        asked = await api.call("POST", f"{PATH}/context", {"settings": {"model": "gpt-5.6"}})
+        assert asked.json["token_budget"] == 500_000

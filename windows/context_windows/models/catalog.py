@@ -36,11 +36,21 @@ class Model(NamedTuple):
     """Whether the table has the name. If not, its size is that of the smallest similar model."""
     is_open: bool = False
     """Whether the name is one of open weights, whose server decides the size."""
+    price_step_tokens: int = 0
+    """A larger request has a higher price for each of its tokens. 0 if there is no such size."""
+
+    @property
+    def window_tokens_max(self) -> int:
+        """What is left for a window if the answer gets its room, at most a quarter."""
+        return self.context_tokens - min(self.answer_tokens, self.context_tokens // 4)
 
     @property
     def budget_tokens(self) -> int:
-        """What is left for a window if the answer gets its room, at most a quarter."""
-        return self.context_tokens - min(self.answer_tokens, self.context_tokens // 4)
+        """The default budget. It ends 2 % below a price step, as a provider counts a few tokens
+        that no window has."""
+        return min(
+            self.window_tokens_max, self.price_step_tokens * 98 // 100 or self.context_tokens
+        )
 
 
 def model_named(name: str) -> Model:
@@ -73,7 +83,8 @@ def find_model(given: str, table: Mapping[str, Any]) -> Model:
     context, answer = size or ((0, 0) if name.is_weights else _smallest_like(name, table))
     if not context:
         rules = ("unique-ids", *rules, "template") if rules else UNKNOWN_RULES
-    return Model(tuple(rules or ()), context, answer, tokenizer, is_known)
+    step = table["price_steps"].get(name.dated) or table["price_steps"].get(name.plain, 0)
+    return Model(tuple(rules or ()), context, answer, tokenizer, is_known, False, step)
 
 
 def media_of(plain: str, table: Mapping[str, list[str]]) -> frozenset[str] | None:

@@ -303,7 +303,7 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
         if _model_budget(read) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
     if own and own.has_own_budget and request.model not in (None, own.model, own.alias):
-        budget = model_named(request.model_family or request.model or "").budget_tokens
+        budget = model_named(request.model_family or request.model or "").window_tokens_max
         if 0 < budget < own.token_budget:
             return replace(request, token_budget=budget)
     return request
