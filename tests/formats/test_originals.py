@@ -49,7 +49,7 @@ def window(
     chat = Chat(100_000, Policy())
     for message in messages:
         chat.say_prepared(prepare_messages([message], came_in))
-    body: Json = json.loads(window_as(chat.window_bytes(), format, model))
+    body: Json = json.loads(window_as(chat.window_bytes(), format, model, has_marks=False))
     return body
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
+from context_windows.formats.cache_marks import RECALLED
 from context_windows.formats.intake import Intake
 from context_windows.messages.parts import CALL, to_pieces
 from context_windows.messages.rewrites import Rewrite
@@ -106,6 +107,8 @@ RARE = (
     *(said("user", *[IMAGE] * 7), said("user", PDF, PDF), said("user", DOCUMENT)),
     said("user", {"type": "image_url", "image_url": "https://a.test/?Expires=9&Signature=s"}),
     {**text("user"), "inserted_at": "2024-01-01T00:00:00.000Z"},
+    *(text("user", f"{RECALLED} of it."), text("user", "So. " * 1100)),
+    said("user", *[{"type": "text", "text": "So."}] * 20),
     *(text("user", cache_control={"type": "ephemeral", "ttl": "1h"}), text("assistant", "So ")),
     text("assistant", citations=[CITATION]),
     said("assistant", {"type": "compaction", "content": "They spoke."}),
@@ -148,10 +151,12 @@ def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -
         random = Random(f"{format} {seed}")
         messages = made_up(random)
         model = random.choice([None, random.choice(OPEN_MODELS), *MODELS.get(format, ())[:8]])
+        model = random.choice([model, model, CLAUDE, "gpt-5.6"])
         arguments = format, model, random.choice([(), (), (Rewrite(0, 3),)])
         settings = {
             "instructions": random.choice([None, "Be brief.", [{"text": "Be brief.", **MARK}]]),
             "tools": random.choice([None, TOOLS]),
+            "cache_marks": random.random() < 0.8,
         }
         caller = Caller(*arguments, **settings)
         end, stride = 0, random.choice([1, 1, 3, 10])

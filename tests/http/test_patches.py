@@ -30,8 +30,9 @@ async def test_a_patch_has_only_what_is_new(tmp_path: Path) -> None:
 
         patch, whole = await api.get(f"{WINDOW}&base={first['base']}"), await api.get(WINDOW)
 
-        assert patch.json["keep"] == {"messages": 100, "system": True, "tools": True}
-        assert len(patch.json["messages"]) == 3 and len(patch.body) < 1_000
+        # The last old message has lost its cache mark.
+        assert patch.json["keep"] == {"messages": 99, "system": True, "tools": True}
+        assert len(patch.json["messages"]) == 4 and len(patch.body) < 1_000
         assert patched(first, patch.json) == whole.json
         known = {"If-None-Match": patch.headers["ETag"]}
         assert (await api.get(f"{WINDOW}&base={patch.json['base']}", known)).status == 304

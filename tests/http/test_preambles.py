@@ -57,8 +57,10 @@ async def test_they_come_where_each_sdk_takes_them(tmp_path: Path) -> None:
         assert chat["tools"][0]["function"]["parameters"] == ORDER and "instructions" not in chat
         responses = await window(api, "format=openai-responses")
         assert (responses["instructions"], len(responses["input"])) == (BRIEF, 1)
-        claude = await window(api, "format=anthropic")
+        claude = await window(api, "format=anthropic&cache_marks=false")
         assert (claude["system"], claude["tools"]) == ([{"type": "text", "text": BRIEF}], TOOLS)
+        marked = await window(api, "format=anthropic")
+        assert marked["system"] == [{**claude["system"][0], "cache_control": {"type": "ephemeral"}}]
         gemini = await window(api, "format=gemini")
         assert gemini["system_instruction"] == {"parts": [{"text": BRIEF}]}
 

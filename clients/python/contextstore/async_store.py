@@ -542,6 +542,7 @@ class AsyncContext:
         at_version: int | None = None,
         explain: bool = False,
         segments: bool = True,
+        cache_marks: bool = True,
     ) -> Window:
         """The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
 
@@ -559,12 +560,13 @@ class AsyncContext:
             explain: Adds `explanation`: what became of each message, and why.
             segments: With False, the window does not list the gaps in the history, in `segments`
                 and `omitted`. That is faster in a chat with many edits or hidden messages.
+            cache_marks: With False, the window has no marks for the prompt cache but your own.
 
         Raises:
             NotFound: The context has not begun.
             Conflict: The window does not have `if_version`.
         """
-        read = WindowRead(format, model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments, cache_marks)
         return await self._store._run(self._calls.window(read, if_version, at_version, explain))
 
     async def step(
@@ -577,6 +579,7 @@ class AsyncContext:
         budget: int | None = None,
         explain: bool = False,
         segments: bool = True,
+        cache_marks: bool = True,
         message_format: str | None = None,
         if_version: int | None = None,
         if_seq: int | None = None,
@@ -591,13 +594,13 @@ class AsyncContext:
             window = await chat.step("openai", answer, *results, window=window)
 
         The result of the append is the window's `appended`. `format`, `model`, `model_family`,
-        `budget`, `explain` and `segments` are as in `window`. The other arguments and errors are
-        those of `append`, whose `format` is `message_format` here.
+        `budget`, `explain`, `segments` and `cache_marks` are as in `window`. The other arguments
+        and errors are those of `append`, whose `format` is `message_format` here.
 
         Raises:
             WindowNotRead: The messages are appended, but there is no window.
         """
-        read = WindowRead(format, model, model_family, budget, segments)
+        read = WindowRead(format, model, model_family, budget, segments, cache_marks)
         return await self._store._run(
             self._calls.step(
                 messages,
@@ -1152,10 +1155,11 @@ class AsyncTurn:
         model: str | None = None,
         model_family: str | None = None,
         budget: int | None = None,
+        cache_marks: bool = True,
     ) -> Window:
         """As `append`, and return the next window. The arguments and further errors are those of
         `AsyncContext.step`."""
-        read = WindowRead(format, model, model_family, budget)
+        read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return await self._store._run(self._calls.step(messages, read, window))
 
     async def leave(self) -> None:

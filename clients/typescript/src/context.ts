@@ -197,8 +197,8 @@ export class Context {
     messages: object,
     options: StepOptions = {},
   ): Promise<Window<F> & { appended: AppendResponse }> {
-    const { model, modelFamily, budget, explain, segments, ...others } = options;
-    const wanted = { model, modelFamily, budget, explain, segments };
+    const { model, modelFamily, budget, explain, segments, cacheMarks, ...others } = options;
+    const wanted = { model, modelFamily, budget, explain, segments, cacheMarks };
     const { fields, key, held } = this.prepareRead(format, wanted);
     const asked = { ...fields, explain, base: held?.base };
     const { window: patch, ...appended } = await this.post(messages, others, asked);
@@ -325,6 +325,7 @@ export class Context {
       model_family: options.modelFamily,
       budget_tokens: options.budget,
       segments: options.segments,
+      cache_marks: options.cacheMarks,
     };
     // Windows of different budgets share one place.
     const key = this.id + buildQuery({ ...fields, budget_tokens: options.budget && 1 });

@@ -36,6 +36,8 @@ export interface WindowOptions {
    * That is faster in a chat with many edits or hidden messages.
    */
   segments?: boolean;
+  /** With `false`, the window has no marks for the prompt cache but your own. */
+  cacheMarks?: boolean;
 }
 
 /** Messages as the SDK of a format has them. */

@@ -3,7 +3,8 @@
 The model, its budget, instructions and tools belong to one request. Each read of a window carries
 them, and the store answers for exactly these.
 
-Windows are read without `segments`, in which each record of a response would be a gap.
+Windows are read without `segments`, in which each record of a response would be a gap, and
+without cache marks: a self-hosted model may have the name of a hosted one.
 """
 
 import asyncio
@@ -254,6 +255,7 @@ async def _step(
             parent=parent_seq,
             if_version=None if assumed is None else assumed.version,
             segments=False,
+            cache_marks=False,
             create=False,
         )
     except Conflict as conflict:
@@ -284,7 +286,7 @@ async def _is_erased(chain: Chain, seq: int) -> bool:
 async def _read(context: AsyncContext, head_seq: int, budget: int | None) -> Window:
     for _ in range(ATTEMPTS):
         await context.switch_branch(head=head_seq)
-        window = await context.window("openai", budget=budget, segments=False)
+        window = await context.window("openai", budget=budget, segments=False, cache_marks=False)
         if window.body["head_seq"] == head_seq:
             return window
         await asyncio.sleep(random.uniform(0, PAUSE_S))

@@ -13,7 +13,14 @@ from context_windows.window.preambles import Preamble
 SETTINGS = ("instructions", "tools")
 
 
-def window_as(window: bytes, format: str, model: str | None, family: str | None = None) -> bytes:
+def window_as(
+    window: bytes,
+    format: str,
+    model: str | None,
+    family: str | None = None,
+    *,
+    has_marks: bool = True,
+) -> bytes:
     """The JSON of a window in the format `parts`, in another format. One call of the writer gets
     all messages, and nothing of the node's cache takes part."""
     if format == "parts":
@@ -23,7 +30,10 @@ def window_as(window: bytes, format: str, model: str | None, family: str | None 
     settings: dict[str, Any] = {
         name: encode_json(members.pop(name)) for name in SETTINGS if name in members
     }
-    metadata, variant = msgspec.convert(members, WindowMetadata), Variant(format, model, family)
+    metadata, variant = (
+        msgspec.convert(members, WindowMetadata),
+        Variant(format, model, family, has_cache_marks=has_marks),
+    )
     writer = variant.begin(metadata, Preamble(**settings))
     step = writer.write(messages, settle_max=0)
     assert step is not None

@@ -31,6 +31,7 @@ def fit(
     trigger_ratio: float | None = None,
     target_ratio: float | None = None,
     images_max: int | None = None,
+    cache_marks: bool = True,
     cache: Cache = CACHE,
 ) -> FittedWindow:
     """Choose what a model gets of a conversation, and write it as a request that the model accepts.
@@ -45,7 +46,8 @@ def fit(
             be mixed. A dictionary with `"pinned": True` always stays. Nothing in it is changed.
         model: The model that gets the request, by any of its names.
         budget: The maximum size of the request in tokens, with instructions and tools. By default
-            it is the model's context size without room for an answer.
+            it is the model's context size without room for an answer, and below the size at which
+            its price rises.
         policy: What leaves the window: `last_n`, `agent`, `semantic` or `manual`. With options, and
             for `skip_parts`: `{"strategy": "agent", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
@@ -61,6 +63,8 @@ def fit(
             but breaks the prompt cache more often.
         images_max: The number of images that your server takes in a request, if it has a limit.
             Older ones are replaced by a note. The limits of hosted models are known.
+        cache_marks: Whether the request gets marks for the prompt cache, if the model caches only
+            what is marked: Claude, Nova, and GPT from 5.6 on. Marks in your messages always stay.
         cache: Where the work of earlier calls is remembered.
 
     Raises:
@@ -85,6 +89,7 @@ def fit(
         trigger_ratio=trigger_ratio,
         target_ratio=target_ratio,
         images_max=images_max,
+        cache_marks=cache_marks,
     )
     elements = list_elements(messages)
     doubts = [*row_warnings(elements)]
@@ -148,5 +153,6 @@ def convert(
         instructions=instructions,
         tools=tools,
         model_family=model_family,
+        cache_marks=False,
         cache=cache,
     )

@@ -72,6 +72,7 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
         measure=measure,
         alias=settings.alias or None,
         images_max=settings.images_max,
+        cache_marks=settings.cache_marks,
         **preamble_members(settings),
     )
 

@@ -42,6 +42,7 @@ class FittedWindow(Mapping[str, Any]):
         format: str,
         last_seq: int,
         used_tokens: int,
+        left_out_tokens: int,
         token_budget: int,
         needs_compaction: bool,
         omitted: list[Omission],
@@ -61,6 +62,8 @@ class FittedWindow(Mapping[str, Any]):
         """The number of messages in the history."""
         self.used_tokens = used_tokens
         """The size of the request in tokens, with its instructions and tools."""
+        self.left_out_tokens = left_out_tokens
+        """By how much it is shorter than a request with the whole history."""
         self.token_budget = token_budget
         self.over_budget = used_tokens > token_budget
         """Whether the messages that must stay are larger than the budget."""

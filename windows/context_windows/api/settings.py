@@ -55,6 +55,7 @@ class Arguments(msgspec.Struct, frozen=True):
     trigger_ratio: _Ratio | None = None
     target_ratio: _Ratio | None = None
     images_max: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    cache_marks: bool = False
 
 
 class Settings(NamedTuple):
@@ -74,6 +75,7 @@ class Settings(NamedTuple):
     deferred: Mapping[str, int]
     """See `deferred_costs`."""
     images_max: int | None
+    cache_marks: bool
     warnings: tuple[str, ...]
 
     def counting_key(self) -> bytes:
@@ -90,7 +92,8 @@ class Settings(NamedTuple):
 
     def request_key(self) -> bytes:
         """A hash of what decides how a window is written."""
-        return key_of(self.format, self.model, self.alias, self.images_max, self.preamble.digest())
+        options = self.images_max, self.cache_marks
+        return key_of(self.format, self.model, self.alias, options, self.preamble.digest())
 
 
 def key_of(*values: object) -> bytes:
@@ -136,6 +139,7 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         preamble,
         deferred,
         arguments.images_max,
+        arguments.cache_marks,
         warnings,
     )
 

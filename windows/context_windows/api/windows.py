@@ -52,7 +52,7 @@ OVER_BUDGET = {
 
 def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow:
     """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
-    given = _Messages(given_messages(messages), settings, cache)
+    given = Messages(given_messages(messages), settings, cache)
     keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))
     start, known = cache.supersede(reversed(keys)) or (None, None)
     history = History(given.prepared, range(1, len(keys)))
@@ -84,6 +84,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
         format=settings.format,
         last_seq=len(history),
         used_tokens=used_tokens,
+        left_out_tokens=max(0, end.tokens - window.tokens) if window.rewrites else 0,
         token_budget=settings.budget,
         needs_compaction=needs_compaction(window, plan),
         omitted=sorted(changes, key=lambda each: each["seq"] or 0),
@@ -91,7 +92,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     )
 
 
-class _Messages:
+class Messages:
     """The messages of one call. Each is read and counted when it is first needed."""
 
     def __init__(self, given: Sequence[GivenMessage], settings: Settings, cache: Cache) -> None:

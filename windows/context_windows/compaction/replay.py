@@ -44,13 +44,15 @@ class Checkpoint(NamedTuple):
     """Whether the window is exactly those messages."""
     closed: Window | None = None
     """The window with its totals, unless a call or reasoning in it waits for a later message."""
+    tokens: int = 0
+    """Of all those messages, except the hidden ones."""
 
 
 class Replay:
     """The `window` of the first `count` messages of a history."""
 
     def __init__(self, plan: Plan, start: Checkpoint | None = None) -> None:
-        self.count, items, rewrites, self._removed, _, closed = start or Checkpoint()
+        self.count, items, rewrites, self._removed, _, closed, self._tokens = start or Checkpoint()
         self.window = Window(rewrites=rewrites) if closed is None else _copied(closed)
         if closed is None:
             self.window.replace_items(items)
@@ -62,8 +64,8 @@ class Replay:
         """The present state."""
         window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
         closed = None if window.open_calls or window.loose else _copied(window)
-        items = tuple(window.items)
-        return Checkpoint(self.count, items, window.rewrites, self._removed, is_whole, closed)
+        state = tuple(window.items), window.rewrites, self._removed
+        return Checkpoint(self.count, *state, is_whole, closed, self._tokens)
 
     def append_next(self, history: Sequence[Item]) -> bool:
         """Append the next message of the history, and compact the window if that is due. Returns
@@ -75,6 +77,7 @@ class Replay:
         is_late = bool(window.join(item))
         outcome = compact(window, self._plan)
         self.count += 1
+        self._tokens += item.tokens if item.parts else 0
         if is_rewritten := has_returned or is_late or outcome.changed:
             self.note_rewrite(item.seq, outcome)
         else:

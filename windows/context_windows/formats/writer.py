@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from context_windows.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
 from context_windows.formats.arrangement import Target, arrange
+from context_windows.formats.cache_marks import Marks, first_unsettled, marking_provider, with_marks
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.intake import Intake, Measure, Taken, as_model_reads
 from context_windows.formats.omissions import Entry, Omissions, Reason
@@ -41,6 +42,7 @@ from context_windows.formats.preamble import (
 from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
 from context_windows.formats.repairs import Repairs, without_top_union
 from context_windows.formats.turns import (
+    SYSTEM,
     Arrangement,
     ChangesWindow,
     Counts,
@@ -128,6 +130,7 @@ class _Saved(msgspec.Struct, array_like=True):
     repairs: Repairs
     taken: Taken | None
     unplaced: frozenset[Entry]
+    marks: Marks
 
 
 class Writer(msgspec.Struct, frozen=True):
@@ -146,6 +149,7 @@ class Writer(msgspec.Struct, frozen=True):
     """Until the first step."""
     _unplaced: frozenset[Entry] = frozenset()
     """Entries of `omitted` for summaries, which have no seq. They stand last, and each once."""
+    _marks: Marks = Marks()
 
     @property
     def format(self) -> str:
@@ -176,6 +180,7 @@ class Writer(msgspec.Struct, frozen=True):
             replace(self._repairs, tool_names=None),
             self._taken,
             self._unplaced,
+            self._marks,
         )
         return msgspec.msgpack.encode(saved)
 
@@ -190,7 +195,7 @@ class Writer(msgspec.Struct, frozen=True):
         target = self._target._replace(rewrites=saved.rewrites)
         repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
         state = saved.seam, saved.room, repairs, saved.taken
-        return Writer(target, self._measure, *state, _unplaced=saved.unplaced)
+        return Writer(target, self._measure, *state, _unplaced=saved.unplaced, _marks=saved.marks)
 
     def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
         """Write the messages from this position on. Only the first `settle_max` may be settled.
@@ -202,6 +207,8 @@ class Writer(msgspec.Struct, frozen=True):
             return Step(self, last, Written({}, settled), Written({}, rest))
         if self.format in _WITH_MARKS:
             last = min(last, first_held(messages, self._room))
+        if self._marks.provider:
+            last = min(last, first_unsettled(messages))
         for position in find_seams(messages, last):
             try:
                 run = self._run(messages[:position])
@@ -229,19 +236,22 @@ class Writer(msgspec.Struct, frozen=True):
         if intake.rewrites is not target.rewrites:
             target = target._replace(rewrites=intake.rewrites)
         arranged = arrange(intake.messages, target, seam, omitted)
-        field = take_instructions(arranged) if target.format == "openai-responses" else {}
+        # The field for instructions cannot have a mark.
+        has_field = target.format == "openai-responses" and not self._marks.provider
+        field = take_instructions(arranged) if has_field else {}
         body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
         writer = Writer(target, self._measure, seam, self._room, repairs, intake.taken())
-        return _Run(writer, arranged, body, omitted)
+        return _Run(replace(writer, _marks=self._marks), arranged, body, omitted)
 
     def _step(self, count: int, settling: _Run | None, end: _Run) -> Step:
         """The step that settles the `count` messages of `settling`. Raises `CrossesSeam`."""
         room, marked = self._room, settling.arranged.marked if settling else ()
         if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
             room = limit_marks(room, marked, end.arranged.marked)
+        marks = self._add_marks(settling, end) if self._marks.provider else self._marks
         if settling:
             settled, unplaced = self._written(settling)
-            writer = replace(settling.writer, _room=room, _unplaced=unplaced)
+            writer = replace(settling.writer, _room=room, _unplaced=unplaced, _marks=marks)
         else:
             settled, writer = Written(), replace(self, _tools=None)
         if tools := self._tools:
@@ -254,6 +264,23 @@ class Writer(msgspec.Struct, frozen=True):
         calls = [_for_app(call, self._target) for call in end.arranged.waiting]
         ends_with = end.arranged.seam.ends_with
         return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
+
+    def _add_marks(self, settling: _Run | None, end: _Run) -> Marks:
+        """Put our cache marks into the bodies. Returns the state behind `settling`. Raises
+        `CrossesSeam`."""
+        name, first, is_first = self.list_name, (settling or end).body, not self._seam.has_begun
+        system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
+        settled = [*system, *settling.body[name]] if settling else []
+        elements = [*(settled or system), *end.body[name]]
+        marked, marks = with_marks(
+            self._marks, self.format, elements, len(settled), is_first=is_first
+        )
+        if system:
+            first["system"] = marked[0]["content"]
+        if settling:
+            settling.body[name] = marked[len(system) : len(settled)]
+        end.body[name] = marked[len(settled or system) :]
+        return marks
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
         """What a run from this position adds to the request, and all entries without a seq. The
@@ -281,11 +308,12 @@ def begin(
     measure: Measure = lambda _: 0,
     alias: str | None = None,
     images_max: int | None = None,
+    cache_marks: bool = False,
 ) -> Writer:
     """A writer at the beginning of a window with these `rewrites`, for the provider of `model`.
     `instructions` and `tools` are the settings as they were given. Without `measure`, no file has
-    too many pixels or pages. `alias` is the app's name for `model`. Raises `FormatError` for an
-    unknown format."""
+    too many pixels or pages. `alias` is the app's name for `model`. With `cache_marks`, the
+    request has those that its provider needs. Raises `FormatError` for an unknown format."""
     if format == PARTS:
         return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
     find_dialect(format)
@@ -309,10 +337,12 @@ def begin(
         repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.
     for position in range(len(tools) if tools and not rules.tools else 0):
         omitted.add_tool(position, "tool_dropped", "the model takes no tools")
-    room = Room(max(0, CACHE_MARKS_MAX - count_marks(of_tools)))
+    provider = marking_provider(format, rules.model) if cache_marks else ""
+    marks = Marks(provider, count_marks(of_tools))
+    room = Room(max(0, CACHE_MARKS_MAX - marks.used))
     first = instructions_message(instructions) if instructions else None
     written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
-    return Writer(target, measure, Seam(), room, repairs, _instructions=first, _tools=written)
+    return Writer(target, measure, Seam(), room, repairs, None, first, written, _marks=marks)
 
 
 def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omissions) -> Any:

@@ -56,6 +56,7 @@ class WindowRead(NamedTuple):
     model_family: str | None
     budget_tokens: int | None
     segments: bool = True
+    cache_marks: bool = True
 
     def key(self, path: str) -> Key:
         """For the cache. Windows of different budgets share one place. Raises `TypeError` if
@@ -264,6 +265,7 @@ class ContextCalls:
         query = {
             **read._asdict(),
             "segments": str(read.segments).lower(),
+            "cache_marks": str(read.cache_marks).lower(),
             "if_version": if_version,
             "at_version": at_version,
             "explain": "true" if explain else None,

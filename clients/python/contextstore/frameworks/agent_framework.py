@@ -131,7 +131,7 @@ class ContextStoreHistoryProvider(HistoryProvider):
                     window = await chat.window("parts", budget=budget, explain=True)
             messages = await with_blanks(chat, window)
             if are_foreign(messages, {KEPT, APPROVAL, *_TYPES}):
-                window = await chat.window("openai", budget=budget)
+                window = await chat.window("openai", budget=budget, cache_marks=False)
                 messages = [from_openai(each) for each in window.messages]
         except NotFound:
             return []

@@ -61,7 +61,7 @@ class ContextStoreChatHistory(BaseChatMessageHistory):
     @property
     def messages(self) -> list[BaseMessage]:
         try:
-            return window_messages(self._chat.window("langchain"))
+            return window_messages(self._chat.window("langchain", cache_marks=False))
         except NotFound:
             return []
 

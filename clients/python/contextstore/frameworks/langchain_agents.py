@@ -101,9 +101,11 @@ class ContextStoreWindow(AgentMiddleware):
         chat = self._chat()
         for _ in range(TRIES_MAX):
             head, version = _save(chat, given)
-            window = chat.window("langchain", explain=True)
+            window = chat.window("langchain", explain=True, cache_marks=False)
             if _branch(window)[-1:] != [head]:  # Another run of the thread has moved the head.
-                window = chat.window("langchain", explain=True, at_version=version)
+                window = chat.window(
+                    "langchain", explain=True, at_version=version, cache_marks=False
+                )
             if _branch(window)[-1:] == [head]:
                 return _messages_in(window, given)
         raise _contended()

@@ -84,7 +84,8 @@ class ContextStoreMemory(BaseMemory):
         try:
             messages = with_notes(self._chat.window("parts", explain=True))
             if are_foreign(messages, TYPES):
-                messages = [from_openai(each) for each in self._chat.window("openai").messages]
+                window = self._chat.window("openai", cache_marks=False)
+                messages = [from_openai(each) for each in window.messages]
         except NotFound:
             return []
         return [_message_in(each) for each in messages]

@@ -171,7 +171,7 @@ class ContextStoreSession:
     async def _shown(self, window: Window) -> list[Any]:
         """The items of a window with an explanation."""
         if not _are_originals(window):
-            converted = (await self._chat.window(FORMAT)).messages
+            converted = (await self._chat.window(FORMAT, cache_marks=False)).messages
             return [_for_the_sdk(item) for item in _with_own_answers(converted, window)]
         # The SDK has its own rules for blank items, such as a result without a call.
         seqs = {each["seq"] for each in window.messages if each["seq"]} | set(blank_seqs(window))

@@ -341,7 +341,8 @@ async def _stored_in(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 async def _converted(chat: AsyncContext) -> list[ModelMessage]:
     """The window of a conversation in which other SDKs have written."""
-    messages = _UI_MESSAGES.validate_python((await chat.window("ai-sdk")).messages)
+    window = await chat.window("ai-sdk", cache_marks=False)
+    messages = _UI_MESSAGES.validate_python(window.messages)
     return list(VercelAIAdapter.load_messages(messages))
 
 

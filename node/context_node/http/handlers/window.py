@@ -104,6 +104,7 @@ def _read(call: Call, query: WindowQuery) -> ReadWindow:
         local=None if is_about_past else query.local,
         has_references=query.media == "reference",
         has_segments=query.segments,
+        has_cache_marks=query.cache_marks,
     )
 
 

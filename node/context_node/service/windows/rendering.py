@@ -82,6 +82,7 @@ class Variant(NamedTuple):
     references_to: str | None = None
     """With the id of its context, the window has references in place of files."""
     has_segments: bool = True
+    has_cache_marks: bool = True
 
     def other_model(self, metadata: WindowMetadata) -> str | None:
         """The real name of the read's model, unless that is the context's own."""
@@ -97,8 +98,9 @@ class Variant(NamedTuple):
         """A writer at the beginning of the window."""
         model, alias = self.model_names(metadata)
         settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
+        settings |= {"alias": alias, "cache_marks": self.has_cache_marks}
         rewrites = metadata.rewrites or ()
-        return formats.begin(self.format, model, rewrites, measure=measure, alias=alias, **settings)
+        return formats.begin(self.format, model, rewrites, measure=measure, **settings)
 
     def whole(self, metadata: WindowMetadata, items: Sequence[Item], preamble: Preamble) -> bytes:
         """The JSON of a window that no cache keeps."""

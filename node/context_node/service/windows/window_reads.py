@@ -163,6 +163,7 @@ class WindowReads(Operations):
             is_fitted=request.budget_tokens is not None,
             references_to=context_id if request.has_references else None,
             has_segments=request.has_segments,
+            has_cache_marks=request.has_cache_marks,
         )
         if request.at_version is None:
             entry = cache.entry(replica.shard, context_id, variant)
