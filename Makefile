@@ -49,7 +49,7 @@ kube: $(VENV)/.python ## Start a local Kubernetes with the operator and a cluste
 
 chat: chat-$(or $(NAME),nextjs) ## Run an example chat on http://localhost:3000 (NAME=nextjs or python)
 
-demo: setup ## Compare windows with those of LangChain and LlamaIndex (DATA=FILE for your conversations)
+demo: $(VENV)/.python ## Compare the model's bill under several ways to trim (DATA=FILE for your conversations, ARGS=--help)
 	$(BIN)/python bench/windows/demo.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 ##@ Check

@@ -44,8 +44,10 @@ def main() -> None:
     parser.add_argument("--budget", type=int, default=8_000)
     parser.add_argument("--questions", type=int, default=600, help="size of the sample")
     options = parser.parse_args()
-    print("| data | policy | questions with their key sentences | input cost |")
-    print("| --- | --- | --- | --- |")
+    print(
+        "| data | policy | questions with their key sentences | input cost | of a perfect cache's |"
+    )
+    print("| --- " * 5 + "|")
     for path in options.data:
         data = preferences(path) if path.is_dir() else locomo.read(path, key_sentences=True)
         sample = random.Random(0).sample(
@@ -61,7 +63,8 @@ def main() -> None:
                     path.name,
                     name,
                     f"{score:.1%} of {len(asked)}",
-                    f"{costs[-1] / costs[0]:.2f} ×",
+                    f"{costs[-1].billed / costs[0].billed:.2f} ×",
+                    f"{costs[-1].billed / costs[-1].perfect:.2f} ×",
                 )
                 print(f"| {' | '.join(row)} |", flush=True)
 

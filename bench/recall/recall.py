@@ -75,7 +75,7 @@ def main() -> None:
         paths = [windows.load(KEYWORD_ROWS[NO_RECALL], BUDGETS[0], each) for each in numbers]
         for row, policy in KEYWORD_ROWS.items():
             figures.scores[row] = [windows.score(policy, budget, asked) for budget in BUDGETS]
-            figures.costs[row] = [windows.cost(policy, budget, replayed) for budget in BUDGETS]
+            figures.costs[row] = [windows.cost(policy, at, replayed).billed for at in BUDGETS]
             report(row)
         rankings = ranking.result()
         report("mem0, LangGraph and LlamaIndex")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bars import STYLE
 from locomo import DataSet
-from recall_windows import CACHED_PRICE, OTHER_PRICE
+from recall_windows import READ_PRICE, WRITE_PRICE
 
 BUDGETS = (2_000, 4_000, 8_000)
 TITLE = "Questions with all their evidence in the window"
@@ -92,8 +92,8 @@ def _blocks(figures: Figures, picture: str) -> Iterator[str]:
     )
     yield (
         f"- The input cost is that of replayed conversations ({figures.replayed}), with a model"
-        f" call after every second message. A cached token costs {CACHED_PRICE}, any other"
-        f" {OTHER_PRICE}. The cache has the messages with which the former window began too."
+        f" call after every second message. It is billed by Claude's rule: a read from the cache"
+        f" costs {READ_PRICE} and a write {WRITE_PRICE}, both only up to the window's marks."
     )
     versions = ", ".join(f"{name} {version}" for name, version in figures.versions.items())
     yield (

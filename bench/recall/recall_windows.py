@@ -9,25 +9,35 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
+from context_windows.formats.cache_marks import ANTHROPIC
+from context_windows.replay.prompt_caches import BlockReader, PromptCache
 from context_windows.tokens import DEFAULT_TOKENIZER
-from context_windows.tokens.tokenizers import short_counter
 from locomo import Question
 from processes import node_server
 
-CACHED_PRICE, OTHER_PRICE = 0.1, 1.25
-"""Of a token that a prompt cache has, and of one that is written to it."""
+READ_PRICE, WRITE_PRICE = 0.1, 1.25
+"""Of a token that is read from the prompt cache, and of one that is written to it."""
 BATCH = 20
 """Messages in one append, while a conversation is loaded."""
 EMBEDDING_S = 300.0
 """The longest wait for the vectors of a context."""
-WINDOW = {"format": "openai"}
+WINDOW = {"format": "anthropic"}
 NODE_OPTIONS = "--log-level", "warning", "--recall-timeout-ms", "10000"
 """The scores shall not depend on how busy the machine is."""
 
 Policy = Mapping[str, Any]
+
+
+class Cost(NamedTuple):
+    """In the price of an uncached token."""
+
+    billed: float
+    """By Claude's rule, with the marks of the windows."""
+    perfect: float
+    """If any beginning of an earlier window were cached."""
 
 
 class Api:
@@ -82,22 +92,25 @@ class Windows:
             path, last = self.load(policy, budget, number), len(self._conversations[number])
             for question in questions:
                 message = {"role": "user", "content": question.text}
-                texts = self._step(path, budget, {"message": message, "parent": last})
+                window = self._step(path, budget, {"message": message, "parent": last})
+                texts = [text for each in window["messages"] for text in _texts(each["content"])]
                 answered += question.is_answered_by("\n".join(texts[:-1]))
         return answered / len(asked)
 
-    def cost(self, policy: Policy, budget: int, conversations: Sequence[Sequence[str]]) -> float:
-        """The price of all input if a model answers each message of the user. Its cache has the
-        messages with which the former window began too."""
-        count, total = short_counter(DEFAULT_TOKENIZER), 0.0
+    def cost(self, policy: Policy, budget: int, conversations: Sequence[Sequence[str]]) -> Cost:
+        """The price of all input if Claude answers each message of the user."""
+        reader, prices = BlockReader("anthropic", "", DEFAULT_TOKENIZER), [0.0, 0.0]
         for texts in conversations:
             path, messages = self._create(policy, budget), as_messages(texts)
-            former: list[str] = []
+            caches = PromptCache(ANTHROPIC), PromptCache("")
             for at in range(0, len(messages), 2):
                 window = self._step(path, budget, {"messages": messages[max(0, at - 1) : at + 1]})
-                total += price(former, window, [count(text) for text in window])
-                former = window
-        return total
+                blocks = reader.read(window)
+                for number, cache in enumerate(caches):
+                    total, read, written = cache.serve(blocks)
+                    plain = total - read - written
+                    prices[number] += plain + READ_PRICE * read + WRITE_PRICE * written
+        return Cost(*prices)
 
     def load(self, policy: Policy, budget: int, number: int) -> str:
         """Append a conversation to a new context, without recall. Returns its path."""
@@ -116,8 +129,8 @@ class Windows:
         self._api.call("PUT", path, {"token_budget": budget, "policy": policy})
         return path
 
-    def _step(self, path: str, budget: int, body: Mapping[str, Any]) -> list[str]:
-        """Append, and return the texts of the window. Raises RuntimeError if it is too large."""
+    def _step(self, path: str, budget: int, body: Mapping[str, Any]) -> Any:
+        """Append, and return the window. Raises RuntimeError if it is too large."""
         response = self._api.call("POST", f"{path}/messages", {**body, "window": WINDOW})
         recall, window = response.get("recall", {}), response["window"]
         if window["used_tokens"] > budget:
@@ -125,7 +138,7 @@ class Windows:
         if recall.get("skipped") in ("timeout", "search_failed"):
             print(f"{path}: no recall ({recall['skipped']}); the score counts that", flush=True)
         self.recalled_tokens[budget] = max(self.recalled_tokens[budget], recall.get("tokens", 0))
-        return [text for message in window["messages"] for text in _texts(message["content"])]
+        return window
 
     def _wait_for_vectors(self, path: str) -> None:
         deadline = time.monotonic() + EMBEDDING_S
@@ -133,13 +146,6 @@ class Windows:
             if time.monotonic() > deadline:
                 raise RuntimeError(f"{path} has no embeddings after {EMBEDDING_S:g} s.")
             time.sleep(0.02)
-
-
-def price(former: Sequence[str], window: Sequence[str], sizes: Sequence[int]) -> float:
-    """The price of a window with texts of these sizes, after the former one."""
-    pairs = zip(former, window, strict=False)
-    cached = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
-    return CACHED_PRICE * sum(sizes[:cached]) + OTHER_PRICE * sum(sizes[cached:])
 
 
 def peer_window(sizes: Sequence[int], ranking: Sequence[int], room: int, recalled: int) -> set[int]:

@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import json
 import sys
+import tempfile
 import time
 from collections import Counter
 from functools import lru_cache
@@ -18,9 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from tqdm import tqdm  # type: ignore[import-untyped]
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 
 from context_windows.tokens.tokenizers import encoding
-from demo import call, node, progress, say
+from processes import node_server
 
 Message = dict[str, str]
 
@@ -44,12 +48,14 @@ def main() -> None:
     parser.add_argument("--data", type=Path, help="a folder with *.traj.json")
     parser.add_argument("--runs", type=int, default=100, help="evenly spread over all")
     parser.add_argument("--budgets", type=int, nargs="+", default=(8_000, 32_000))
-    parser.add_argument("--url", help="of a running node; by default one is started")
     arguments = parser.parse_args()
     runs = read_runs(arguments.data, arguments.runs)
-    say(f"{len(runs)} runs, {sum(map(len, runs)):,} messages")
-    with node(arguments.url) as url:
-        tallies = asyncio.run(replay(url, runs, arguments.budgets))
+    print(f"{len(runs)} runs, {sum(map(len, runs)):,} messages", file=sys.stderr)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        node_server(Path(folder), "--log-level", "warning") as node,
+    ):
+        tallies = asyncio.run(replay(node.url, runs, arguments.budgets))
     print(table(tallies))
     if any(tallies["agent", budget][name] for budget in arguments.budgets for name in FAULTS):
         sys.exit("FAILED: windows under `agent` break a rule")
@@ -79,7 +85,7 @@ async def replay(
     tallies = {(policy, budget): Counter[str]() for budget in budgets for policy in POLICIES}
     prefix = f"{url}/v1/contexts/agents-{time.time_ns():x}"
     free = asyncio.Semaphore(CONCURRENCY)
-    with progress("replay", len(runs) * len(tallies)) as done:
+    with tqdm(total=len(runs) * len(tallies), unit=" runs", disable=None) as bar:
         async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
 
             async def one(number: int, policy: str, budget: int) -> None:
@@ -90,12 +96,17 @@ async def replay(
                     )
                     tally = await replay_one(session, context, runs[number], budget)
                 tallies[policy, budget].update(tally)
-                done()
+                bar.update()
 
             for number in range(len(runs)):
                 for policy, budget in tallies:
                     group.create_task(one(number, policy, budget))
     return tallies
+
+
+async def call(session: aiohttp.ClientSession, method: str, url: str, body: Any = None) -> Any:
+    async with session.request(method, url, json=body, raise_for_status=True) as response:
+        return await response.json()
 
 
 async def replay_one(

@@ -7,7 +7,6 @@ Some of the calls are also made without a cache, and with an earlier message edi
 
 import argparse
 import asyncio
-import sys
 import tempfile
 import warnings
 from collections import Counter
@@ -20,7 +19,7 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 from context_windows import Cache, FitWarning, fit
 from context_windows.formats import FORMATS
 from support.api.compared_windows import MODELS, POLICIES, compared_windows
-from support.formats.datasets import read_conversations, tau_bench
+from support.formats.datasets import pi_sessions, read_conversations, tau_bench
 from support.nodes.in_process import node_api
 from tasks import read_session
 
@@ -42,18 +41,10 @@ def main() -> None:
     options = parser.parse_args()
     data, budget = (options.data or tau_bench()).expanduser(), BUDGET
     if data.is_dir():
-        paths, budget = (
-            sorted(data.glob("packages/coding-agent/test/fixtures/*.jsonl")),
-            SESSION_BUDGET,
-        )
-        histories = [
-            [{"role": each.role, "parts": each.parts} for each in read_session(path)]
-            for path in paths
-        ]
+        histories, budget = [*map(read_session, pi_sessions(data))], SESSION_BUDGET
     else:
         histories = [each["messages"] for each in read_conversations(data)]
-    if not (runs := [*product(histories, POLICIES, FORMATS)][:: options.every]):
-        sys.exit(f"{data} has no sessions; give a checkout of badlogic/pi-mono.")
+    runs = [*product(histories, POLICIES, FORMATS)][:: options.every]
     warnings.simplefilter("ignore", FitWarning)
     tally = asyncio.run(compare(runs, budget))
     print(

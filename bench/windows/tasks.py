@@ -10,9 +10,11 @@ import argparse
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import (
@@ -22,11 +24,13 @@ from context_node.state.shard.commands import (
     PutConfig,
     Rules,
 )
+from context_windows.exports.files import open_conversations
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.tokens import DEFAULT_TOKENIZER
 from context_windows.window.items import Item, MessageItem
+from support.formats.datasets import pi_sessions
 
 Json = dict[str, Any]
 
@@ -43,13 +47,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--data", type=Path, required=True, help="make passes DATA")
+    parser.add_argument(
+        "--data", type=Path, help="make passes DATA; by default they are downloaded"
+    )
     parser.add_argument("--budgets", type=int, nargs="+", default=(32_000, 100_000))
     arguments = parser.parse_args()
-    folder = arguments.data.expanduser() / "packages/coding-agent/test/fixtures"
-    sessions = [list(read_session(path)) for path in sorted(folder.glob("*.jsonl"))]
-    if not sessions:
-        parser.error("Give a checkout of the GitHub repository badlogic/pi-mono as DATA=PATH.")
+    sessions = [
+        [NewMessage(each["role"], each["parts"]) for each in read_session(path)]
+        for path in pi_sessions(arguments.data)
+    ]
     prepared = [prepare_all(session, DEFAULT_TOKENIZER, False) for session in sessions]
     counted = ("calls", *FAULTS, "compactions")
     print(" budget", *counted, "budget used", "cached", sep="  ")
@@ -67,26 +73,12 @@ def main() -> None:
         sys.exit("FAILED: windows under `agent` break a rule")
 
 
-def read_session(path: Path) -> Iterator[NewMessage]:
+def read_session(path: Path) -> list[Json]:
     """The messages of a session, without those that were interrupted before their first word."""
-    for line in path.read_text("utf-8").splitlines():
-        message = json.loads(line).get("message", {})
-        role = message.get("role")
-        if role == "toolResult":
-            output = "\n".join(block.get("text", "") for block in message["content"])
-            result = {"tool_call_id": message["toolCallId"], "is_error": message["isError"]}
-            yield NewMessage("tool", [{"type": "tool_result", "output": output, **result}])
-        elif role in ("user", "assistant") and message["content"]:
-            yield NewMessage(role, [as_part(block) for block in message["content"]])
-
-
-def as_part(block: Json) -> Json:
-    if block["type"] == "toolCall":
-        call = {"tool_call_id": block["id"], "name": block["name"], "input": block["arguments"]}
-        return {"type": "tool_call", **call}
-    if block["type"] == "thinking":
-        return {"type": "reasoning", "text": block["thinking"]}
-    return {"type": "text", "text": block["text"]}
+    with open_conversations(str(path)) as file:
+        entry = file.next()
+    assert entry is not None and entry.conversation is not None, entry
+    return entry.conversation.messages
 
 
 def replay(

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from context_node.cli.conversations import files
-from context_node.cli.conversations.files import (
+from context_windows.errors import InvalidFile
+from context_windows.exports import files
+from context_windows.exports.files import (
     Conversation,
     ConversationFile,
     Entry,
@@ -19,7 +20,6 @@ from context_node.cli.conversations.files import (
     parse_entry,
     parse_record,
 )
-from context_node.server.exits import CannotStart
 
 HI = [{"role": "user", "content": "Hi"}]
 TWO = [{"id": "a", "messages": HI}, {"id": "b", "messages": HI}]
@@ -226,7 +226,7 @@ def test_an_invalid_conversation_has_a_problem(text: bytes, said: str) -> None:
     ids=["csv", "pdf", "lines", "object", "cut-array", "zip", "cut-zip"],
 )
 def test_another_file_gets_one_error(content: bytes) -> None:
-    with pytest.raises(CannotStart, match=r"(?s)nothing was imported.*ShareGPT"):
+    with pytest.raises(InvalidFile, match=r"(?s)nothing was done.*ShareGPT"):
         read_all(content)
 
 
@@ -258,7 +258,7 @@ def test_a_line_that_is_too_long_is_reported_and_skipped(monkeypatch: pytest.Mon
 
 def test_a_missing_file_is_reported_without_a_traceback() -> None:
     with (
-        pytest.raises(CannotStart, match="cannot be read: No such file"),
+        pytest.raises(InvalidFile, match="cannot be read: No such file"),
         open_conversations("nowhere.jsonl"),
     ):
         pass

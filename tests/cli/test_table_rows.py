@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from context_node.cli.conversations.files import (
+from context_windows.errors import InvalidFile
+from context_windows.exports.files import (
     Conversation,
     ConversationFile,
     parse_entry,
     parse_record,
 )
-from context_node.server.exits import CannotStart
 from context_windows.formats import FORMATS, read, write_window
 
 SDK_MESSAGES = json.loads((Path(__file__).parents[1] / "formats/sdk_messages.json").read_text())
@@ -180,5 +180,5 @@ def test_interleaved_rows_are_grouped_by_their_conversation(content: str) -> Non
 )
 def test_an_invalid_row_stops_the_import_before_it_begins(content: str, said: str) -> None:
     file = ConversationFile(io.BufferedReader(io.BytesIO(content.encode())), None)
-    with pytest.raises(CannotStart, match=f"Nothing was imported. In {said}"):
+    with pytest.raises(InvalidFile, match=f"Nothing was done. In {said}"):
         file.next()

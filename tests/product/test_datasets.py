@@ -1,4 +1,4 @@
-"""The conversations of `make demo`: their download, and files that a user gives."""
+"""The conversations of the benchmarks: their download, and files that a user gives."""
 
 import json
 from hashlib import sha256

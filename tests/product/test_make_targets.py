@@ -71,7 +71,7 @@ def test_make_kube_gets_as_far_as_the_start_of_kubernetes(clone: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.install
 def test_make_demo_compares_the_windows(clone: Path) -> None:
-    assert "LlamaIndex Memory" in make(clone, "demo", SAMPLE, "ARGS=--budgets 300")
+    assert "trim_messages" in make(clone, "demo", SAMPLE, "ARGS=--budget 1200")
 
 
 @pytest.mark.slow

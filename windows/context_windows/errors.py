@@ -35,3 +35,9 @@ class InvalidPolicy(ApiError):
     """A policy has an unknown strategy, or an unknown or invalid config field."""
 
     code = "invalid_policy"
+
+
+class InvalidFile(ApiError):
+    """A file cannot be read, or has no conversations."""
+
+    code = "invalid_file"

@@ -21,6 +21,14 @@ TAU_BENCH_URL = (
     "59a200c6d575d595120f1cb70fea53cef0632f6b/historical_trajectories/gpt-4o-airline.json"
 )
 TAU_BENCH_SHA256 = "e9e6c0297660c537f83d4fd9c476ce7a9a86ecd2784874b7bfc13be598e37bfa"
+PI_URL = (
+    "https://raw.githubusercontent.com/badlogic/pi-mono/83378aad7e74a0e2bb8f37c007a9685fb4609d8a"
+)
+PI_FOLDER = "packages/coding-agent/test/fixtures"
+PI_SHA256 = {
+    "before-compaction.jsonl": "56f9cf221541c09091cf082ad2ed0c4b4931ef5e8857a42dc623afae35a2e59c",
+    "large-session.jsonl": "cf73261911d2357108adc2d599751e0f19480e0af5a56e20c1e7a7e72aff41fe",
+}
 
 
 def tau_bench() -> Path:
@@ -28,12 +36,24 @@ def tau_bench() -> Path:
     return download(TAU_BENCH_URL, TAU_BENCH_SHA256, ROOT / "build/data/gpt-4o-airline.json")
 
 
+def pi_sessions(checkout: Path | None = None) -> list[Path]:
+    """The files of two coding sessions (3 MB), from a checkout of badlogic/pi-mono or downloaded
+    once. Raises `SystemExit` with advice."""
+    if checkout is None:
+        return [
+            download(f"{PI_URL}/{PI_FOLDER}/{name}", sha256, ROOT / "build/data" / name)
+            for name, sha256 in PI_SHA256.items()
+        ]
+    found = sorted((checkout.expanduser() / PI_FOLDER).glob("*.jsonl"))
+    return found or sys.exit(f"{checkout} is no checkout of badlogic/pi-mono; give one, or a file.")
+
+
 def download(url: str, sha256: str, target: Path) -> Path:
     """Download a file, unless `target` has it. Raises `SystemExit` with advice."""
     if target.exists() and hashlib.sha256(target.read_bytes()).hexdigest() == sha256:
         return target
     print(f"Downloading {url}", file=sys.stderr)
-    advice = f"Get the file otherwise and add DATA=FILE, or try DATA={SAMPLE.relative_to(ROOT)}."
+    advice = "Get the file otherwise, and add DATA=FILE."
     try:
         with urllib.request.urlopen(url, timeout=60) as response:
             content = response.read()

@@ -1,5 +1,6 @@
 """The shape of messages and parts, and the checks of the JSON in which clients send them."""
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -120,3 +121,19 @@ def typed_objects(value: Any, field: str) -> list[Part]:
     for position, part in enumerate(objects(value, field)):
         require_text(part.get("type"), f"{field}[{position}].type")
     return list(value)
+
+
+SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
+# A whole pair, a lone half (the group), or any other escape.
+_ESCAPE = re.compile(
+    rb"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}"
+    rb"|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})|\\.",
+    re.DOTALL,
+)
+
+
+def without_lone_surrogates(data: bytes) -> bytes:
+    """JSON in which the escapes of lone surrogates are those of U+FFFD."""
+    if not SURROGATE.search(data):
+        return data
+    return _ESCAPE.sub(lambda found: b"\\ufffd" if found[1] else found[0], data)

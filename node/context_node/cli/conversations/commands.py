@@ -3,7 +3,7 @@
 import gzip
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, cast
@@ -11,7 +11,6 @@ from typing import IO, cast
 import click
 
 from context_node.cli.conversations.exporter import Exporter, resume_point
-from context_node.cli.conversations.files import open_conversations
 from context_node.cli.conversations.importer import Importer, ImportOptions, ImportReport, dry_run
 from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
 from context_node.cli.remote.options import (
@@ -25,6 +24,8 @@ from context_node.cli.remote.options import (
 )
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
+from context_windows.errors import InvalidFile
+from context_windows.exports.files import ConversationFile, open_conversations
 from context_windows.preparation.new_messages import ROLES
 
 
@@ -96,6 +97,7 @@ async def import_command(
     - the rows of a table as JSON or CSV: {"chat_id": 1, "role": "bot", "content": "Hi"}
     - ShareGPT: {"conversations": [{"from": "human", "value": "Hi"}]}
     - an export of ChatGPT or Claude: the ZIP archive, or its conversations.json
+    - a session of the coding agent pi
 
     FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
     may have the settings of a context, as written by `export`; other fields become metadata. Named
@@ -121,7 +123,7 @@ async def import_command(
     """
     started = time.monotonic()
     options = ImportOptions(prefix, token_budget, concurrency, batch, trust_policies)
-    with open_conversations(file, roles) as conversations:
+    with _opened(file, roles) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
                 report = await dry_run(conversations, progress)
@@ -144,6 +146,15 @@ async def import_command(
         "failed; see above. Correct them and run the same command again. It skips messages that"
         " already exist.",
     )
+
+
+@contextmanager
+def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
+    try:
+        with open_conversations(file, roles) as conversations:
+            yield conversations
+    except InvalidFile as error:
+        raise CannotStart(error.message) from None
 
 
 def _finish(report: ImportReport, failure: str) -> None:

@@ -19,13 +19,13 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_node.cli.conversations.files import Conversation, ConversationFile, Entry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
+from context_windows.exports.files import Conversation, ConversationFile, Entry
 from context_windows.formats import FormatError, read
 from contextstore import AsyncStore, Conflict, TooLarge
 
@@ -80,7 +80,7 @@ class Importer:
 
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
-        `CannotStart` if the file has no conversations."""
+        `InvalidFile` if the file has no conversations."""
         await for_each(_entries(file), partial(self._entry, file), self._options.concurrency)
         return self.report
 

@@ -15,9 +15,8 @@ from typing import Any
 
 import msgspec
 
-from context_node.base.config.settings import HttpLimits
+from context_windows.exports.chat_apps import read_sharegpt, timestamp
 from context_windows.formats import PARTS, FormatError, recognise
-from context_windows.formats.chat_exports import read_sharegpt, timestamp
 from context_windows.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
 from context_windows.formats.turns import message_members
 from context_windows.messages.shapes import object_or_empty
@@ -47,7 +46,8 @@ _COMMON = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "ope
 _WHOLE_MESSAGES = ("message", "message_data")
 """The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
 _ZONE = re.compile(r":.*[Z+-]|UTC$")
-_METADATA_BYTES_MAX = HttpLimits().metadata_bytes_max
+_METADATA_BYTES_MAX = 16 * 1024
+"""What a node takes by default."""
 
 
 class InvalidRecord(Exception):

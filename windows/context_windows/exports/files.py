@@ -1,4 +1,4 @@
-"""Reads the files that `import` takes, one conversation at a time, whichever tool wrote them.
+"""Reads a file, one conversation at a time, whichever tool wrote them.
 
 A file is JSON Lines, a JSON array, one JSON object or CSV. It may be compressed with gzip, or be
 the ZIP archive of a chat app's export. JSON Lines of conversations need the memory of one line, the
@@ -7,7 +7,7 @@ following ones are still read.
 
 `export` writes `{"id", "messages": […]}` with the context's settings, and data sets for fine-tuning
 the same without an id. A table has one message a row, with the id of its conversation. `rows` reads
-the messages of both, and `chat_exports` the other shapes.
+the messages of both, and `chat_apps` the other shapes.
 """
 
 import codecs
@@ -19,7 +19,7 @@ import sys
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
@@ -30,8 +30,10 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from context_node.base.config.settings import HttpLimits
-from context_node.cli.conversations.rows import (
+from context_windows.errors import InvalidFile, InvalidRequest
+from context_windows.exports import chat_apps
+from context_windows.exports.chat_apps import Transcript
+from context_windows.exports.rows import (
     CHAT_IDS,
     ROLES,
     TEXTS,
@@ -40,15 +42,10 @@ from context_node.cli.conversations.rows import (
     column,
     keep_in_metadata,
 )
-from context_node.http.handlers.contexts import instructions_json, tools_json
-from context_node.http.schema.parsing import read_message, without_lone_surrogates
-from context_node.http.schema.responses import CONFIG_FIELDS
-from context_node.server.exits import CannotStart
-from context_node.state.api.errors import TooLarge
-from context_node.state.api.fields import Instructions, Tools
-from context_windows.errors import InvalidRequest
-from context_windows.formats import chat_exports
-from context_windows.formats.chat_exports import Transcript
+from context_windows.formats import FormatError
+from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.messages.shapes import without_lone_surrogates
+from context_windows.preparation.new_messages import read_message
 
 LINE_BYTES_MAX = 2 << 30
 """Maximum length of a line, enough for a conversation with hundreds of photos. Longer lines are
@@ -62,7 +59,16 @@ PROBLEMS_FIRST_MAX = 50
 
 GZIP_MAGIC, ZIP_MAGIC = b"\x1f\x8b", b"PK\x03\x04"
 
-PREAMBLE_FIELDS = {"instructions": instructions_json, "tools": tools_json}
+CONFIG_FIELDS = (
+    *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
+    *("model_family", "metadata", "retention"),
+)
+"""The settings of a context in an export."""
+
+PREAMBLE_FIELDS: dict[str, tuple[Any, Callable[[Any], None]]] = {
+    "instructions": (str | list[dict[str, Any]], check_instructions),
+    "tools": (list[dict[str, Any]] | dict[str, Any], lambda tools: check_tools(unwrapped(tools))),
+}
 """Settings whose names other programs use too. A value that is no such setting becomes metadata."""
 
 ASSIGNED_FIELDS = frozenset({"seq", "revision"})
@@ -70,11 +76,10 @@ ASSIGNED_FIELDS = frozenset({"seq", "revision"})
 
 
 _DAMAGE = (OSError, EOFError, zlib.error, zipfile.BadZipFile)
+_PI_HEADER = re.compile(rb'\{\s*"type":\s*"session"')
 _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
-_MESSAGE_LISTS = ("messages", "conversations", "conversation", "items")
-_PREAMBLE_TYPES = {"instructions": Instructions, "tools": Tools}
-_LIMITS = HttpLimits()
-_ID = re.compile(rf"[A-Za-z0-9._:~@-]{{1,{_LIMITS.id_bytes_max}}}")
+_MESSAGE_LISTS = ("messages", "conversations", "conversation", "items", "traj")
+_ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +134,7 @@ class ConversationFile:
 
     def next(self) -> Entry | None:
         """The next entry, or None at the end. Damaged data ends the file with a `problem`. Raises
-        `CannotStart`, before any entry, if the file has no conversations."""
+        `InvalidFile`, before any entry, if the file has no conversations."""
         return next(self._entries, None)
 
     def _conversations(self) -> Iterator[Entry]:
@@ -144,11 +149,11 @@ class ConversationFile:
         if first and first[-1].row:
             yield from self._table(chain(first, entries), column(first[-1].row, CHAT_IDS))
         elif first and not first[-1].conversation:
-            raise CannotStart(
-                f"No conversation was found, and nothing was imported. In {first[0].location}:"
+            raise InvalidFile(
+                f"No conversation was found, so nothing was done. In {first[0].location}:"
                 f' {first[0].problem}\nGive lines like {{"messages": […]}}, the rows of a table'
-                " with a column chat_id, a ShareGPT file, or an export of ChatGPT or Claude (the"
-                " ZIP archive or its conversations.json)."
+                " with a column chat_id, a ShareGPT file, a session of pi, or an export of"
+                " ChatGPT or Claude (the ZIP archive or its conversations.json)."
             )
         else:
             yield from chain(first, entries)
@@ -162,14 +167,14 @@ class ConversationFile:
             row = entry.row
             if row is None or column(row, CHAT_IDS) != id_name:
                 problem = entry.problem if not row and entry.problem else f"It has no `{id_name}`."
-                raise CannotStart(
-                    f"Nothing was imported. In {entry.location}: {problem}\nEach row of a table"
+                raise InvalidFile(
+                    f"Nothing was done. In {entry.location}: {problem}\nEach row of a table"
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
             rows = chats.setdefault(str(row.pop(id_name)), [])
             rows.append(msgspec.json.encode(row))
             if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
-                raise CannotStart(
+                raise InvalidFile(
                     f"The table has more than {DOCUMENT_BYTES_MAX >> 30} GiB. Split it by"
                     f" `{id_name}`, or give one conversation a line."
                 )
@@ -197,7 +202,7 @@ class ConversationFile:
     def _archive(self) -> Iterator[Entry]:
         """Large exports have several files: conversations-000.json and so on."""
         if not self._file.seekable():
-            raise CannotStart("A ZIP archive cannot be read from a pipe. Give its path.")
+            raise InvalidFile("A ZIP archive cannot be read from a pipe. Give its path.")
         with zipfile.ZipFile(self._file) as archive:
             names = [
                 name
@@ -210,7 +215,7 @@ class ConversationFile:
                 try:
                     member = archive.open(name)
                 except RuntimeError as error:  # encrypted, or compressed by another method
-                    raise CannotStart(f"{error}. Unpack the archive, and import {name}.") from error
+                    raise InvalidFile(f"{error}. Unpack the archive, and give {name}.") from error
                 with member:
                     for entry in self._json(member):
                         yield replace(entry, location=f"{name}, {entry.location}")
@@ -223,6 +228,11 @@ class ConversationFile:
         first = first.removeprefix(codecs.BOM_UTF8)
         if _begins_document(first):
             yield from self._document(first + file.read(DOCUMENT_BYTES_MAX))
+            return
+        if _PI_HEADER.match(first):
+            whole = first + file.read(DOCUMENT_BYTES_MAX)
+            records = b",".join([line for line in whole.splitlines() if line.strip()])
+            yield parse_entry("the file", b'{"pi_session":[%b]}' % records)
             return
         if _is_csv_header(first):
             yield from _csv_rows(chain([first], iter(lambda: next(lines)[1], b"")))
@@ -240,8 +250,8 @@ class ConversationFile:
 
     def _document(self, text: bytes) -> Iterator[Entry]:
         if len(text) > DOCUMENT_BYTES_MAX:
-            raise CannotStart(
-                f"The file is one JSON value of more than {DOCUMENT_BYTES_MAX >> 30} GiB. Import"
+            raise InvalidFile(
+                f"The file is one JSON value of more than {DOCUMENT_BYTES_MAX >> 30} GiB. Give"
                 " the output of `jq -cn --stream 'fromstream(1|truncate_stream(inputs))'`."
             )
         try:
@@ -257,19 +267,19 @@ class ConversationFile:
 @contextmanager
 def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[ConversationFile]:
     """Open a file, or standard input for `-`. Its first bytes decide how it is read. Raises
-    `CannotStart` if the file cannot be read."""
+    `InvalidFile` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
             yield ConversationFile(stdin, None, roles)
         return
     path = Path(name)
     if path.is_dir():
-        raise CannotStart(f"{name} is a folder. Give a file, such as its conversations.json.")
+        raise InvalidFile(f"{name} is a folder. Give a file, such as its conversations.json.")
     try:
         with path.open("rb") as file:
             yield ConversationFile(file, path.stat().st_size if file.seekable() else None, roles)
     except OSError as error:
-        raise CannotStart(f"{name} cannot be read: {error.strerror}.") from error
+        raise InvalidFile(f"{name} cannot be read: {error.strerror}.") from error
 
 
 def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) -> Entry:
@@ -344,9 +354,12 @@ def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
         raise InvalidRecord("It is not an object.")
     try:
         if "mapping" in record:
-            conversation = _from_app(record, chat_exports.read_chatgpt(record))
+            conversation = _from_app(record, chat_apps.read_chatgpt(record))
+        elif "pi_session" in record:
+            header = record["pi_session"][0]
+            conversation = _from_app(header, chat_apps.read_pi(record["pi_session"]))
         elif "chat_messages" in record:
-            conversation = _from_app(record, chat_exports.read_claude(record))
+            conversation = _from_app(record, chat_apps.read_claude(record))
         else:
             conversation = _from_messages(record, roles)
     except msgspec.ValidationError as error:
@@ -360,8 +373,7 @@ def _check_messages(messages: list[dict[str, Any]]) -> None:
     may have higher ones."""
     for number, message in enumerate(messages, 1):
         try:
-            with suppress(TooLarge):
-                read_message(msgspec.Raw(msgspec.json.encode(message)), None, "message", 0, _LIMITS)
+            read_message(msgspec.json.encode(message), "message")
         except InvalidRequest as error:
             raise InvalidRecord(f"Message {number}: {error}") from None
 
@@ -405,9 +417,9 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     if head_seq is not None and not (type(head_seq) is int and 0 <= head_seq <= len(messages)):
         raise InvalidRecord(f"`head_seq` must be a number from 0 to {len(messages)}.")
     config = {key: others.pop(key) for key in CONFIG_FIELDS if key in others}
-    for key, check in PREAMBLE_FIELDS.items():
-        with suppress(KeyError, msgspec.ValidationError, InvalidRequest, TooLarge):
-            check(msgspec.convert(others[key], _PREAMBLE_TYPES[key]), _LIMITS)
+    for key, (shape, check) in PREAMBLE_FIELDS.items():
+        with suppress(KeyError, msgspec.ValidationError, FormatError):
+            check(msgspec.convert(others[key], shape))
             config[key] = others.pop(key)
     named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
     is_deleted = others.get("deleted") is True and others.pop("deleted")

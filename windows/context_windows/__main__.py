@@ -1,0 +1,28 @@
+"""The command `context-windows`."""
+
+import argparse
+import sys
+
+from context_windows.errors import ApiError
+
+
+def main() -> None:
+    """Exits with a sentence that says what to do if the command fails."""
+    try:
+        from context_windows.replay import command
+    except ModuleNotFoundError as error:
+        sys.exit(f"The command needs {error.name}: install this package with its extra [replay].")
+    parser = argparse.ArgumentParser(prog="context-windows")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    summary = "compare ways to trim your conversations by the model's bill"
+    command.add_arguments(commands.add_parser("replay", help=summary))
+    try:
+        command.run(parser.parse_args())
+    except ApiError as error:
+        sys.exit(error.message)
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,103 @@
+"""Works out which tokens of each request a provider reads from its prompt cache, and writes to it.
+
+    blocks, cache = BlockReader("anthropic", model, tokenizer), PromptCache(ANTHROPIC)
+    used = cache.serve(blocks.read(request))
+
+The rules and their sources are those of `formats.cache_marks`. Nothing expires.
+"""
+
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+import msgspec
+
+from context_windows import formats, tokens
+from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, count_marks, without_marks
+from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
+
+CACHED_TOKENS_MIN = 1_024
+"""No shorter beginning is cached. Some models need up to four times as many."""
+
+OPENAI_MARKS_MAX, OPENAI_POSITIONS_MAX = 3, 80
+"""The marks that GPT-5.6 writes besides its own at the end, and the positions that it compares."""
+
+_encode = msgspec.json.Encoder(order="sorted").encode
+
+
+class Block(NamedTuple):
+    """A text, a call, a result or a file of a request."""
+
+    digest: bytes
+    tokens: int
+    is_marked: bool = False
+
+
+class Input(NamedTuple):
+    """The tokens of a request. `total` includes the others."""
+
+    total: int
+    read: int = 0
+    written: int = 0
+
+
+class BlockReader:
+    """Splits requests in the format `anthropic` or `openai`, and counts each message once."""
+
+    def __init__(self, format: str, model: str, tokenizer: str) -> None:
+        self._format, self._model, self._tokenizer = format, model, tokenizer
+        self._known: dict[bytes, list[Block]] = {}
+
+    def read(self, request: Mapping[str, Any], tools_tokens: int = 0) -> list[Block]:
+        """The blocks in the order in which the model reads them."""
+        blocks = [Block(b"tools", tools_tokens)] if tools_tokens else []
+        system = [{"role": "system", "content": request["system"]}] if request.get("system") else []
+        for message in (*system, *request["messages"]):
+            if (json := _encode(message)) not in self._known:
+                self._known[json] = self._blocks(message)
+            blocks += self._known[json]
+        return blocks
+
+    def _blocks(self, message: dict[str, Any]) -> list[Block]:
+        (read,) = formats.read(without_marks(message), self._format)
+        counts = tokens.count_parts(self._tokenizer, read.parts, self._model)
+        counts[0] += MESSAGE_OVERHEAD_TOKENS
+        digests = [_digest(_encode([read.role, part])) for part in read.parts]
+        *first, last = map(Block, digests, counts)
+        return [*first, last._replace(is_marked=count_marks(message) > 0)]
+
+
+class PromptCache:
+    """The cache for one conversation. `provider` is the result of `marking_provider`. Without one,
+    any beginning of an earlier request is cached: that is the perfect cache."""
+
+    def __init__(self, provider: str) -> None:
+        self._provider = provider
+        self._written: dict[bytes, None] = {}
+        """Digests of beginnings, the oldest first."""
+
+    def serve(self, blocks: Sequence[Block]) -> Input:
+        """Bill a request, and remember what it has written."""
+        sizes = [*accumulate(block.tokens for block in blocks)]
+        keys = [*accumulate((block.digest for block in blocks), lambda a, b: _digest(a + b))]
+        marks = [at for at, block in enumerate(blocks) if block.is_marked]
+        searched: Sequence[int] = range(len(blocks))
+        if not self._provider:
+            marks = [*searched]
+        elif self._provider == OPENAI:
+            marks = [*marks[-OPENAI_MARKS_MAX:], *searched[-1:]]
+            latest = {*[*self._written][-OPENAI_POSITIONS_MAX:]}
+            searched = [at for at in searched if keys[at] in latest]
+        else:
+            searched = [at for end in marks for at in searched[: end + 1][-LOOKBACK_BLOCKS:]]
+        read = max((sizes[at] for at in searched if keys[at] in self._written), default=0)
+        marks = [at for at in marks if sizes[at] >= CACHED_TOKENS_MIN]
+        for at in marks:
+            self._written[keys[at]] = self._written.pop(keys[at], None)
+        written = max(0, sizes[marks[-1]] - read) if marks else 0
+        return Input(sizes[-1] if sizes else 0, read, written)
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=12).digest()
