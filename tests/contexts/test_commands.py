@@ -5,6 +5,7 @@ from typing import get_args
 import msgspec
 import pytest
 
+from context_node.state.api.usage import Payer
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
@@ -60,6 +61,7 @@ from context_node.state.shard.commands import (
     encode_command,
 )
 from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk, Upload
+from context_node.state.shard.ledger import Charge, NoteUsage
 from context_node.state.shard.loads import (
     BeginRestore,
     Completion,
@@ -71,6 +73,7 @@ from context_node.state.shard.loads import (
 )
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
+from context_windows.formats.usage import TokenUsage
 from context_windows.messages.parts import CALL, TEXT, PartInfo
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
@@ -96,10 +99,11 @@ GOLDEN: list[tuple[Command, str]] = [
         AppendMessages(
             "c", 1, RULES, (PREPARED,), True, 2, 3, Defaults(4, 0.5, 0.25, "t", "p"), KEY
         ),
-        "9fa8617070656e642f31a163019401020304919da475736572c40d22726f6c65223a2275736572220991"
+        "dc0010"
+        "a8617070656e642f31a163019401020304919da475736572c40d22726f6c65223a2275736572220991"
         "9e00a47465787405a0a0c2c200c29000c0c400c400c41064646464646464646464646464646464a16dc3"
         "08c390c000c2c302039804cb3fe0000000000000cb3fd0000000000000a174a170a0a00092a16bc4106b"
-        "6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b90c0c0c0c0",
+        "6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b90c0c0c0c0c0",
     ),
     (
         PutConfig(
@@ -154,6 +158,10 @@ GOLDEN: list[tuple[Command, str]] = [
         RestoreEvents(1, 2, 3, [AuditEvent(4, "a", Actor())]),
         "95af61756469742d726573746f72652f31010203919b04a16195a0a0a0a0"
         "a772657175657374a0a0a26f6bc000000000",
+    ),
+    (
+        NoteUsage(1, Charge(2, Payer("p", "k"), TokenUsage("m", 3, 4, 5, 6, 7), 8, "summary"), "i"),
+        "94a86368617267652f3101960292a170a16b96a16d030405060708a773756d6d61727901a169",
     ),
     (WatchRetention(1, "2d", True), "94ab726574656e74696f6e2f3101a23264c3"),
     (ForgetKeys(1, 2, 3, 4), "95ad666f726765742d6b6579732f3101020304"),

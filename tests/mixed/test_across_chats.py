@@ -53,6 +53,7 @@ def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_restore(
             await chats.begin(seed)
             await take_steps(chats, random, 30)
         await restore(new.service, destination, await back_up(old.service, destination))
+        chats.billed = 0
         async with served(new, chats):
             await take_steps(chats, random, 10)
         await old.stop()

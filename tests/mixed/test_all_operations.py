@@ -76,6 +76,7 @@ async def live_and_move(folder: Path, seed: int) -> None:
         await restore(new.service, destination, await back_up(old.service, destination))
         async with served(new, lambda: forget(new)) as moved:
             move(chats, moved)
+            chats.billed = 0  # A backup has contexts, and not the sums of a cluster.
             await take_steps(chats, random, STEPS // 4)
     await asyncio.gather(old.stop(), new.stop())
 

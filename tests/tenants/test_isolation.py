@@ -114,6 +114,8 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     ],
     "exportContexts": [("/v1/export?prefix=<chat>", None), ("/v1/export?metadata.kind=chat", None)],
     "getAudit": [("/v1/audit", None), ("/v1/audit?context_id=<chat>", None)],
+    "getUsage": [("/v1/usage", None)],
+    "addUsage": [("/v1/usage", {"usage": {"input_tokens": 1}})],
     "listPolicies": [("/v1/policies", None)],
     "getKey": [("/v1/key", None)],
     "getShardMap": [("/v1/shards", None)],

@@ -10,6 +10,7 @@ from dashboard.panels import OVER_TIME, Line, graph, latency, rate, series, tota
 def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
     """The title and the graphs of each row."""
     return [
+        ("Usage of models", _usage()),
         ("Requests", _requests()),
         ("CPU and memory", _cpu_and_memory()),
         ("Disks", _disks()),
@@ -21,6 +22,47 @@ def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
         ("Summaries and webhooks", _compactors()),
         ("Gateway", _gateway()),
         *([("Operator", _operator())] if has_operator else []),
+    ]
+
+
+def _usage() -> list[Panel]:
+    def tokens(kinds: str, by: str = "job", only: str = "") -> str:
+        return rate("model_tokens_total", by, f'kind=~"{kinds}"{only}')
+
+    off, read = "no usage is reported", tokens("input")
+    summaries = tokens("input|output", only=',purpose="summary"')
+    return [
+        graph(
+            "Billed tokens",
+            "Per second, as they are reported. The cached ones are a part of the input.",
+            "short",
+            Line(tokens("input|cached|output", "kind"), "{{kind}}", off),
+        ),
+        graph(
+            "Shares of the input",
+            "What the prompt cache has served, and what windows have left out of the histories.",
+            "percentunit",
+            Line(f"{tokens('cached')} / ({read} > 0)", "cached", off),
+            Line(f"{tokens('left_out')} / ({tokens('input|left_out')} > 0)", "left out", off),
+        ),
+        graph(
+            "Input by model",
+            "Tokens per second.",
+            "short",
+            Line(tokens("input", "model"), "{{model}}", off),
+        ),
+        graph(
+            "Input by key",
+            "Tokens per second, by the id of the key.",
+            "short",
+            Line(tokens("input", "key", ',purpose="answer"'), "{{key}}", off),
+        ),
+        graph(
+            "Tokens of summaries",
+            "Per second, for the calls that policies make.",
+            "short",
+            Line(summaries, "summaries", "no summaries"),
+        ),
     ]
 
 

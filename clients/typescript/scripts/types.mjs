@@ -25,6 +25,7 @@ const ROOTS = [
   "SearchResponse",
   "ShardMap",
   "TicketResponse",
+  "UsageResponse",
   "VersionResponse",
   "WindowResponse",
 ];

@@ -745,6 +745,34 @@ export interface components {
             expires_in_s: number;
         };
         /**
+         * UsageResponse
+         * @description `summaries` is the part of the `total` that policies have spent. `days` are named as
+         *         2026-05-03, the oldest first. `models` and `keys` have the 100 with the most input; the key
+         *         without a name is the store itself.
+         */
+        UsageResponse: {
+            total: components["schemas"]["UsageRow"];
+            summaries: components["schemas"]["UsageRow"];
+            days: components["schemas"]["UsageRow"][];
+            models: components["schemas"]["UsageRow"][];
+            keys: components["schemas"]["UsageRow"][];
+        };
+        /**
+         * UsageRow
+         * @description The usage of `calls` calls of models. `left_out_tokens` is by how much their windows were
+         *         shorter than their histories.
+         */
+        UsageRow: {
+            input_tokens: number;
+            output_tokens: number;
+            cache_read_tokens: number;
+            cache_write_tokens: number;
+            reasoning_tokens: number;
+            name: string;
+            calls: number;
+            left_out_tokens: number;
+        };
+        /**
          * VersionResponse
          * @description The version of the window after a change. `repaired` as for an append.
          */
@@ -799,6 +827,8 @@ export type SearchResult = components['schemas']['SearchResult'];
 export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
 export type TicketResponse = components['schemas']['TicketResponse'];
+export type UsageResponse = components['schemas']['UsageResponse'];
+export type UsageRow = components['schemas']['UsageRow'];
 export type VersionResponse = components['schemas']['VersionResponse'];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

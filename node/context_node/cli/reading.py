@@ -392,19 +392,23 @@ def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
     for item in window["messages"]:
         seq = item["seq"] or item.get("covers", [0])[0]
         while changed and changed[0]["from_seq"] <= seq:
-            yield explanation_text(changed.pop(0))
+            yield explanation_text(changed.pop(0), item)
         yield message_text(item, is_unfolded)
     yield from map(explanation_text, changed)
 
 
-def explanation_text(found: dict[str, Any]) -> str:
-    """What became of a range of messages, since when, and why."""
+def explanation_text(found: dict[str, Any], following: dict[str, Any] | None = None) -> str:
+    """What became of a range of messages, since when, and why. `following` is the next item of the
+    window, which is its summary if it has one."""
     first, last = found["from_seq"], found["to_seq"]
     messages = f"#{first}" if first == last else f"#{first} to #{last}"
     text = f"── {messages}: {STATES.get(found['state'], found['state'])}"
     if found.get("version"):
         text += f" since version {found['version']}"
-    if reason := found.get("reason"):
+    asker = following["metadata"].get("summary") if following and "covers" in following else None
+    if found["state"] == "summarized" and isinstance(asker, dict) and "policy" in asker:
+        text += f", because the policy {asker['policy']} asked for it"
+    elif reason := found.get("reason"):
         text += f", because {REASONS.get(reason, reason)}"
     return click.style(text, dim=found["state"] not in SEEN)
 

@@ -33,6 +33,7 @@ from context_node.http.handlers import (
     policies,
     privacy,
     streams,
+    usage,
     window,
 )
 from context_node.http.middlewares import Deadlines, Middlewares
@@ -143,6 +144,7 @@ def all_routes() -> tuple[Route, ...]:
         *messages.search_routes,
         *streams.routes,
         *policies.routes,
+        *usage.routes,
         *privacy.routes,
         *cluster.key_routes,
         *cluster.routes,

@@ -33,6 +33,7 @@ from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
 from context_node.state.api.errors import OutcomeUnknown, TooLarge
+from context_node.state.api.usage import Payer
 from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
 from context_windows.errors import ApiError, InvalidRequest
 from context_windows.preparation.fields import SEQ_MAX
@@ -85,6 +86,11 @@ class Call:
         """The sender, for audit events."""
         key = self.identity
         return Actor(key.key_id, key.name, key.prefix, self.request[REQUEST_ID], cause)
+
+    def payer(self, context_id: str) -> Payer:
+        """The sender, with the tenant of a context that it writes to."""
+        key, keyring = self.identity, self.environment.access.keyring
+        return Payer(keyring.tenant_of(context_id) if keyring else key.prefix, key.key_id)
 
     def check_page_limit(self, limit: int) -> None:
         """Raises `InvalidRequest` if a page may not have so many messages or contexts."""

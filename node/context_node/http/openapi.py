@@ -68,6 +68,7 @@ TAG_TEXT = {
     "Search": "Find messages by their words.",
     "Streams": "A conversation live, while it grows.",
     "Policies": "How windows are kept below their limit.",
+    "Usage": "The tokens that models have billed, and those that windows have saved.",
     "Privacy": "Erase or export all contexts of a user, and read the audit trail.",
     "Keys": "What API keys may use, and how much they have used.",
     "Cluster": "Nodes and shards, for administrators.",

@@ -19,6 +19,7 @@ from context_node.base.security.api_keys import KeyRing
 from context_node.cluster.replication.audit_log import erasure_counts
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.cluster.replication.usage_counts import usage_metrics
 from context_node.control.health.services import OutsideService, ServiceHealth
 from context_node.http.middlewares import counter, gauge
 from context_node.jobs.embeddings.store import EmbeddingCounters
@@ -57,6 +58,7 @@ def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -
         yield from _service_metrics(node.services)
         yield from _compactor_metrics(compactors, node.runs.due)
         yield from _key_metrics(keyring, node.admission.rates, node.shards)
+        yield from usage_metrics()
         yield from _embedding_metrics(node.embeddings)
 
     registry = CollectorRegistry()

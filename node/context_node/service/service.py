@@ -23,6 +23,7 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
+from context_node.service.reads.ledger import Ledger
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
 from context_node.service.routing import OperationRouter, Proposer
@@ -184,6 +185,7 @@ class Service:
         )
         self.selections = Selections(**common, writes=self.writes)
         self.audit = Audit(**common)
+        self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)
         self.loads = Loads(**common)
         self.backups = Backups(

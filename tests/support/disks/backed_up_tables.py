@@ -21,7 +21,7 @@ COPIED_COLUMNS: Final = {
 
 DERIVED_TABLES: Final = (
     "meta",
-    "audit",
+    *("audit", "usage"),
     "pending_deletions",
     *("search_words", "search_blocks", "search_state"),
     "totals",

@@ -170,7 +170,7 @@ def fill(node: RunningNode, talks: int = 8) -> None:
 
 
 def make_conversations(count: int) -> list[list[dict[str, Any]]]:
-    """Conversations with tool calls: first samples of `make demo`, then synthetic ones with longer
+    """Conversations with tool calls: first the made-up samples, then synthetic ones with longer
     results."""
     samples = [json.loads(line)["messages"] for line in TALKS.read_text().splitlines()]
     return [

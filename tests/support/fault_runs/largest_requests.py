@@ -167,6 +167,8 @@ class LargestRequests:
         add("exportContexts", "file", "file", "prefix=file")
         add("eraseContexts", "", "many", body={"prefix": "many-"})
         add("resetClock", "", "many", body='{{"now_ms": {now_ms}}}', shard=0)
+        add("getUsage", "", "many", "days=400")
+        add("addUsage", "", "many", body={"usage": {"input_tokens": 1}})
         add("getAudit", "", "many", "limit=1000")
 
         for state, last_seq in (("long", items - 100), ("wide", self._wide_count - 1)):

@@ -18,6 +18,7 @@ from typing import Any
 from yarl import URL
 
 from context_windows import tokens
+from context_windows.formats.cache_marks import count_marks, without_marks
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
 from support.api.http_api import Api
@@ -77,6 +78,8 @@ class Chats:
         """Markers, by context."""
         self.hidden: dict[str, set[int]] = {"chat": set()}
         self.cleared = {"chat": 0}
+        self.billed = 0
+        """The input tokens that answers have reported."""
         self._open: dict[tuple[str, str], int] = {}
         """By context and id, the version of the last save of a message that was left open."""
         self._requests: dict[str, Any] = {}
@@ -106,6 +109,8 @@ class Chats:
         print(f"{seed}: {operation.__name__} in {self._id}")
         await operation(self)
         await self.check(self._id)
+        usage = (await self.api.get("/v1/usage")).json
+        assert usage["total"]["input_tokens"] - usage["summaries"]["input_tokens"] == self.billed
 
     def operations(self) -> dict[Operation, int]:
         return OPERATIONS
@@ -172,11 +177,18 @@ class Chats:
     async def think(self) -> None:
         await self._append({"role": "user", "content": self._text()})
         window, signature = await self._ask("GET", FOR_CLAUDE), f"s{next(self._numbers)}"
-        self._requests[signature] = window.get("system"), window["messages"]
+        self._requests[signature] = _as_read(window, len(window["messages"]))
         thinking = {"type": "thinking", "thinking": "Let me see.", "signature": signature}
         parts = [thinking, {"type": "text", "text": self._text()}]
         answer = {"role": "assistant", "content": parts, "metadata": {"model": THINKER}}
         await self._append(answer, window_version=window["version"])
+
+    async def report_usage(self) -> None:
+        """It is counted once, whatever copies or erases the answer later."""
+        usage = {"input_tokens": self._random.randint(1, 50), "output_tokens": 1}
+        await self._append({"role": "user", "content": self._text()})
+        if await self._append({"role": "assistant", "content": self._text(), "usage": usage}):
+            self.billed += usage["input_tokens"]
 
     async def hide(self) -> None:
         hidden = self.hidden[self._id]
@@ -317,7 +329,10 @@ class Chats:
         assert patched.messages == whole.json["messages"], "W8"
         assert not self.erased[context_id] & set(MARKER.findall(str(window))), "H8"
         self._check_hidden(context_id, active, window)
-        self._check_thinking((await self.api.get(path + FOR_CLAUDE)).json)
+        marked = (await self.api.get(path + FOR_CLAUDE)).json
+        self._check_thinking(marked)
+        marks = count_marks([marked.get("system"), marked["messages"]])
+        assert bool(marked["messages"]) <= marks <= 4, "W4"
 
     def _check_hidden(self, context_id: str, active: list[Message], window: Message) -> None:
         """W11. Unasked, only results and the summaries of a provider may be hidden."""
@@ -341,8 +356,7 @@ class Chats:
         for position, message in enumerate(window["messages"]):
             for block in message["content"] if isinstance(message["content"], list) else ():
                 if block["type"] == "thinking":
-                    before = window.get("system"), window["messages"][:position]
-                    assert before == self._requests[block["signature"]], "W7"
+                    assert _as_read(window, position) == self._requests[block["signature"]], "W7"
 
     async def check_erased(self, context_id: str) -> None:
         """H8 for every read, and for every past window."""
@@ -440,6 +454,7 @@ OPERATIONS: dict[Operation, int] = {
     Chats.go_on: 3,
     Chats.ask_twice: 1,
     Chats.think: 4,
+    Chats.report_usage: 2,
     Chats.hide: 3,
     Chats.clear: 1,
     Chats.send_picture: 1,
@@ -504,6 +519,16 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
     if "recall" in context["policy"]:  # A block that has left since may have had the other half.
         least /= 2
     assert size >= least, f"W12: {size} of {window['token_budget']} tokens, {context['policy']}"
+
+
+def _as_read(window: Message, count: int) -> list[Any]:
+    """What Claude reads of the system prompt and the first messages: blocks, without marks."""
+    said = [{"content": window.get("system", [])}, *window["messages"][:count]]
+    return [
+        (each.get("role"), [{"type": "text", "text": content}] if type(content) is str else content)
+        for each in without_marks(said)
+        for content in [each["content"]]
+    ]
 
 
 def _is_on(window: Message, branch: list[Message]) -> bool:

@@ -54,6 +54,7 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.file_state import EndUpload, FileCommand, MoveFile, StoreChunk
+from context_node.state.shard.ledger import NoteUsage
 from context_node.state.shard.loads import LoadCommand, LoadRows
 from context_node.state.shard.message_ids import find_revision, known_rows
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
@@ -71,6 +72,7 @@ MakesRoom = (
     | ClusterCommand
     | Compare
     | NoteCall
+    | NoteUsage
     | WatchRetention
     | ForgetKeys
     | ResetClock
@@ -93,6 +95,7 @@ WithoutContext = (
     | Compare
     | UseArchive
     | NoteCall
+    | NoteUsage
     | RestoreEvents
     | WatchRetention
     | ForgetKeys

@@ -45,6 +45,7 @@ from context_node.cluster.replication.pending import (
     SnapshotAnnouncements,
 )
 from context_node.cluster.replication.shards import NOT_LED, SYSTEM_SHARD, NotShardLeader, host_node
+from context_node.cluster.replication.usage_counts import count_charge
 from context_node.raft import (
     CommittedEntry,
     ConfState,
@@ -410,7 +411,7 @@ class Replica:
             self.room.charge(command, len(data))
         if reads_rows:
             self.flusher.flush()
-        recorded = len(self.machine.changes.audit)
+        recorded, charged = len(self.machine.changes.audit), len(self.machine.changes.charges)
         if copied is None:
             whole = without_references(command, self.context, self.store) if reads_rows else command
             found = found_for(whole, self.machine, self.context, self.store)
@@ -423,6 +424,8 @@ class Replica:
         if len(audit) > recorded and is_own and self.shard != SYSTEM_SHARD:
             for erasure in audit[recorded:]:
                 log_erasure(*erasure)
+        for charge in self.machine.changes.charges[charged:] if is_own else ():
+            count_charge(charge)
         if event is not None:
             self._on_event(self, event)
         elif may_have_erased_text(command, self.machine):

@@ -98,6 +98,7 @@ async def append_messages(
         replaces=body.replaces,
         recall=query.recall,
         settings=call_settings(call, body),
+        payer=call.payer(context_id) if any(each.usage for each in messages) else None,
     )
     if operation.settings is not None and query.model is not None:
         raise InvalidRequest("With settings, give the model there.", field="model")
@@ -184,6 +185,7 @@ def _window_read(call: Call, wanted: WindowBody) -> ReadWindow:
         explain=wanted.explain is True,
         base=wanted.base,
         has_segments=wanted.segments is not False,
+        has_cache_marks=wanted.cache_marks is not False,
     )
 
 

@@ -27,6 +27,7 @@ from context_node.state.api.fields import (
 )
 from context_node.state.api.requests import NewText
 from context_node.state.api.searches import Recall
+from context_windows.formats.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
 Epoch = Annotated[
@@ -109,6 +110,7 @@ class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     budget_tokens: Budget | None = None
     explain: bool | None = None
     segments: bool | None = None
+    cache_marks: bool | None = None
     base: Base | None = None
 
 
@@ -185,6 +187,16 @@ class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`usage` of the provider's response, or `{"input_tokens": N}`."""
     used_tokens: Tokens | None = None
     """`used_tokens` of the window that was sent. The default is that of the present window."""
+
+
+class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What a provider counted for one call of a model."""
+
+    usage: JsonObject
+    """`usage` of the provider's response."""
+    model: Annotated[str, Meta(max_length=200)] | None = None
+    left_out_tokens: Annotated[int, Meta(ge=0, le=COUNT_MAX)] = 0
+    """By how much the window was shorter than the history."""
 
 
 class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

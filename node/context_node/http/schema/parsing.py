@@ -28,6 +28,7 @@ from context_node.http.schema.queries import StreamQuery
 from context_node.state.api.errors import TooLarge
 from context_windows import formats
 from context_windows.errors import InvalidRequest, Unprocessable
+from context_windows.messages.shapes import SURROGATE, without_lone_surrogates
 from context_windows.preparation.invalid_values import (
     as_clause,
     invalid_value,
@@ -52,13 +53,6 @@ _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # +1 and -1 as signed by
 # faster than a regular expression.
 _DIGITS = bytes(ord("0") if byte in b"0123456789" else 0 for byte in range(256))
 _LONG_INTEGER = b"0" * 19
-_SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
-# A whole pair, a lone half (the group), or any other escape.
-_ESCAPE = re.compile(
-    rb"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}"
-    rb"|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})|\\.",
-    re.DOTALL,
-)
 _ENCODED_SURROGATE = re.compile(rb"\xed[\xa0-\xbf][\x80-\xbf]")
 _INTEGER = re.compile(r"-?\d{1,19}\Z", re.ASCII)
 
@@ -121,13 +115,6 @@ def decode_repaired(
     return decode(again, decoder, depth_max), True
 
 
-def without_lone_surrogates(data: bytes) -> bytes:
-    """JSON in which the escapes of lone surrogates are those of U+FFFD."""
-    if not _SURROGATE.search(data):
-        return data
-    return _ESCAPE.sub(lambda found: b"\\ufffd" if found[1] else found[0], data)
-
-
 def decode_msgpack(data: bytes, decoder: "msgspec.msgpack.Decoder[T]") -> T:
     """Decode the body of a request of a backup or a restore. Raises `InvalidRequest`."""
     try:
@@ -188,7 +175,7 @@ def check_integers(value: Any) -> None:
 def _malformed(data: bytes, problem: str) -> InvalidRequest:
     if not data.strip():
         return InvalidRequest("The body is empty; send a JSON object.", field="body")
-    if "surrogate" in problem or ("truncated" in problem and _SURROGATE.search(data[-32:])):
+    if "surrogate" in problem or ("truncated" in problem and SURROGATE.search(data[-32:])):
         return InvalidRequest(
             "A string in the body contains a lone surrogate (half of a UTF-16 pair); remove it.",
             field="body",

@@ -98,6 +98,8 @@ class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     status: Literal["active", "tombstoned", "any"] = "active"
+    attention: Literal["over_budget", "failing_summaries", "poor_cache"] | None = None
+    """Only contexts with this problem."""
     order: Literal["id", "-last_message_at", "-updated_at"] = "id"
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """Maximum number of contexts."""
@@ -143,6 +145,8 @@ class WindowQuery(MessageQuery, frozen=True):
     segments: bool = True
     """With `false`, `segments` is empty, and `omitted` lacks the messages that never were in the
     window. A patch then does not grow with the gaps in the history."""
+    cache_marks: bool = True
+    """With `false`, the window has no marks for the prompt cache but your own."""
     model: Annotated[str, Meta(max_length=200)] | None = None
     """The model that will get the window. If it is not the context's and takes less, the window is
     fitted to it."""
@@ -198,6 +202,11 @@ class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     ids_only: bool = False
     """Each line has only `id`."""
+
+
+class UsageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    days: Annotated[int, Meta(ge=1, le=400)] = 30
+    """Number of days in UTC, of which today is the last."""
 
 
 class AuditQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -30,11 +30,6 @@ from context_node.state.shard.audit import Cause
 from context_windows.formats.omissions import OmissionCode
 from context_windows.preparation.fields import JsonObject, Parent, Parts
 
-CONFIG_FIELDS = (
-    *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
-    *("model_family", "metadata", "retention"),
-)
-
 
 class MessageUsage(UsageSum, frozen=True):
     """What the provider counted for the response that had this message. `input_tokens` includes
@@ -277,6 +272,27 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     messages: Count
     ids: list[str]
     next_cursor: str | None
+
+
+class UsageRow(UsageSum, frozen=True):
+    """The usage of `calls` calls of models. `left_out_tokens` is by how much their windows were
+    shorter than their histories."""
+
+    name: str
+    calls: Count
+    left_out_tokens: Count
+
+
+class UsageResponse(msgspec.Struct, frozen=True):
+    """`summaries` is the part of the `total` that policies have spent. `days` are named as
+    2026-05-03, the oldest first. `models` and `keys` have the 100 with the most input; the key
+    without a name is the store itself."""
+
+    total: UsageRow
+    summaries: UsageRow
+    days: list[UsageRow]
+    models: list[UsageRow]
+    keys: list[UsageRow]
 
 
 class AuditEventResponse(msgspec.Struct, frozen=True):

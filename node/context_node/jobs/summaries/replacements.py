@@ -67,9 +67,11 @@ THOUGHT_TOKENS = 8_000
 """Space for the thoughts of OpenAI's reasoning models, which their limit includes."""
 
 
-async def summary(calls: HttpCalls, run: CompactorRun, config: Summarize) -> list[NewMessage]:
-    """The summary of the run's messages, from the endpoint of a `summarize` policy. Raises
-    `RunError`."""
+async def summary(
+    calls: HttpCalls, run: CompactorRun, config: Summarize, billed: list[Any]
+) -> list[NewMessage]:
+    """The summary of the run's messages, from the endpoint of a `summarize` policy. The `usage` of
+    each response is added to `billed`, also of one that is of no use. Raises `RunError`."""
     is_slow = len(run.messages) > BYTES_AT_ONCE
     text = await in_thread_if(is_slow, partial(to_transcript, run.messages))
     transcript = f"<transcript>\n{text}\n</transcript>\n\n{REMINDER}"
@@ -77,21 +79,26 @@ async def summary(calls: HttpCalls, run: CompactorRun, config: Summarize) -> lis
     words = max(10, (run.max_tokens - HEADING_TOKENS) // 2)
     for halvings in range(SUMMARY_TRIES - 1):
         try:
-            return await _ask(calls, run, config, transcript, words >> halvings)
+            return await _ask(calls, run, config, transcript, words >> halvings, billed)
         except RunError as error:
             if error.cause != "too_long":
                 raise
-    return await _ask(calls, run, config, transcript, words >> (SUMMARY_TRIES - 1))
+    return await _ask(calls, run, config, transcript, words >> (SUMMARY_TRIES - 1), billed)
 
 
 async def _ask(
-    calls: HttpCalls, run: CompactorRun, config: Summarize, transcript: str, words: int
+    calls: HttpCalls,
+    run: CompactorRun,
+    config: Summarize,
+    transcript: str,
+    words: int,
+    billed: list[Any],
 ) -> list[NewMessage]:
     # A summary that is a little too long is still used.
     most = max(16, round(run.max_tokens * TOLERANCE) - HEADING_TOKENS)
     instructions = f"{config.prompt or PROMPT}\n\nWrite at most {words} words."
     ask = _ask_anthropic if config.api == "anthropic" else _ask_openai
-    text = await ask(calls, config, instructions, transcript, most)
+    text = await ask(calls, config, instructions, transcript, most, billed)
     if not text:
         raise RunError("empty", "The model's answer is empty.")
     first, last = run.covers
@@ -103,7 +110,12 @@ async def _ask(
 
 
 async def _ask_openai(
-    calls: HttpCalls, config: Summarize, instructions: str, transcript: str, max_tokens: int
+    calls: HttpCalls,
+    config: Summarize,
+    instructions: str,
+    transcript: str,
+    max_tokens: int,
+    billed: list[Any],
 ) -> str:
     # Many users copy the whole address of a request.
     base = config.endpoint.rstrip("/").removesuffix("/chat/completions")
@@ -126,8 +138,10 @@ async def _ask_openai(
         sent = encode_json({**body, "max_completion_tokens": max_tokens + THOUGHT_TOKENS})
         status, data = await calls.post(url, sent, headers)
     check_status(status, data)
+    response = decode_object(data)
+    billed.append(response.get("usage"))
     try:
-        choice = decode_object(data)["choices"][0]
+        choice = response["choices"][0]
         text, reason = choice["message"]["content"], choice.get("finish_reason")
         if isinstance(text, list):  # as Mistral's reasoning models
             text = _join_text(text)
@@ -137,7 +151,12 @@ async def _ask_openai(
 
 
 async def _ask_anthropic(
-    calls: HttpCalls, config: Summarize, instructions: str, transcript: str, max_tokens: int
+    calls: HttpCalls,
+    config: Summarize,
+    instructions: str,
+    transcript: str,
+    max_tokens: int,
+    billed: list[Any],
 ) -> str:
     base = config.endpoint.rstrip("/").removesuffix("/messages").removesuffix("/v1")
     url = f"{base}/v1/messages"
@@ -155,6 +174,7 @@ async def _ask_anthropic(
     status, data = await calls.post(url, encode_json(body), headers)
     check_status(status, data)
     response = decode_object(data)
+    billed.append(response.get("usage"))
     try:
         text = _join_text(response["content"])
     except (KeyError, TypeError):
@@ -236,7 +256,11 @@ async def webhook_replacement(
         headers["webhook-signature"] = signature(secret, run.name, now_ms // 1000, body)
     status, data = await calls.post(config.url, body, headers)
     check_status(status, data)
-    return await asyncio.to_thread(lambda: read_replacement(decode_object(data).get("replacement")))
+    given = await asyncio.to_thread(
+        lambda: read_replacement(decode_object(data).get("replacement"))
+    )
+    asker = {"summary": {"policy": run.policy}}
+    return [msgspec.structs.replace(each, metadata={**asker, **each.metadata}) for each in given]
 
 
 def decode_secret(key: str) -> bytes:

@@ -10,10 +10,11 @@ as not healthy. A new key or a change of the policy ends the pause.
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Hashable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -259,8 +260,8 @@ class Compactors:
         limit_s = run.compactor.timeout_s
         late = f"There was no response within {limit_s:g} s (`timeout_s`)."
         try:
-            async with time_limit(limit_s, late):
-                messages = await self._replacement(run)
+            async with self._charging(run) as billed, time_limit(limit_s, late):
+                messages = await self._replacement(run, billed)
                 await check_size(run, messages)
             await self._write(run, messages)
         except RunError as error:
@@ -283,6 +284,17 @@ class Compactors:
             self.counters.done += 1
             self._runs.finish(run)
 
+    @asynccontextmanager
+    async def _charging(self, run: CompactorRun) -> AsyncIterator[list[Any]]:
+        """Adds the usage that is put into the list to the ledger, also after a `RunError`."""
+        billed: list[Any] = []
+        try:
+            yield billed
+        except RunError:
+            await self._runs.charge(run, self._tenant_of(run.context_id), billed)
+            raise
+        await self._runs.charge(run, self._tenant_of(run.context_id), billed)
+
     def _watch_key(self, compactor: Compactor) -> WatchedSecret:
         folder = self._options.compactor_keys_dir
         name = compactor.key if isinstance(compactor, Summarize | Webhook) else None
@@ -298,10 +310,10 @@ class Compactors:
         if isinstance(error, Refused) and len(failing.refused) < REFUSED_CONTEXTS_MIN:
             failing.refused.add(run.context_id)
 
-    async def _replacement(self, run: CompactorRun) -> list[NewMessage]:
+    async def _replacement(self, run: CompactorRun, billed: list[Any]) -> list[NewMessage]:
         match run.compactor:
             case Summarize() as config:
-                return await summary(self._calls, run, config)
+                return await summary(self._calls, run, config, billed)
             case Webhook() as config:
                 run = await self._inlined(run)
                 return await webhook_replacement(self._calls, run, config, self._now_ms())

@@ -28,6 +28,7 @@ from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.state.api.errors import accepted
 from context_node.state.api.results import Begun
+from context_node.state.api.usage import Payer
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import BeginRun, FailRun, Rules, StoredMessage
 from context_node.state.shard.context import (
@@ -37,10 +38,11 @@ from context_node.state.shard.context import (
     messages_budget,
     read_meta,
 )
+from context_node.state.shard.ledger import Charge, NoteUsage
 from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.shard_state import Event
 from context_node.storage.errors import StorageError
-from context_windows.compaction.compactors import Compactor, next_run_ms
+from context_windows.compaction.compactors import Compactor, Summarize, next_run_ms
 from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_windows.compaction.selection import (
     Choice,
@@ -51,6 +53,7 @@ from context_windows.compaction.selection import (
 )
 from context_windows.compaction.shortening import shorten
 from context_windows.errors import ApiError
+from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_counts
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import Item, info_decoder, live_item
 from context_windows.window.ranges import Range, without
@@ -449,6 +452,19 @@ class Scheduler:
         )
         with suppress(ApiError):
             accepted(await replica.propose(command))
+
+    async def charge(self, run: CompactorRun, tenant: str, billed: Sequence[object]) -> None:
+        """Add the `usage` of each response of a run's model to the ledger. It is lost if this node
+        no longer leads the shard."""
+        replica = self._shards.held(run.key[0])
+        if replica is None or not isinstance(run.compactor, Summarize):
+            return
+        for counts in [read_counts(each) for each in billed if isinstance(each, dict)]:
+            bounded = [min(count, COUNT_MAX) for count in counts]
+            usage = TokenUsage(run.compactor.model[:MODEL_CHARACTERS_MAX], *bounded)
+            charge = Charge(0, Payer(tenant), usage, purpose="summary")
+            with suppress(ApiError):
+                accepted(await replica.propose(NoteUsage(self._now_ms(), charge)))
 
     def finish(self, run: CompactorRun) -> None:
         """The result is written. Look at the context again: it may need another run."""

@@ -226,7 +226,8 @@ class Appends(Operations):
                 parent = max(0, parent + whole.last_seq + 1 - first.seq)
             key = request.key and f"{request.key} {start}"
             part = Append(messages[start:end], True, None, whole.last_seq, key=key, parent=parent)
-            part = replace(part, recall=end == len(messages) and request.recall)
+            recall = end == len(messages) and request.recall
+            part = replace(part, recall=recall, payer=request.payer)
             try:
                 result = await self._append_branch(replica, context_id, part)
             except (Unavailable, Overloaded) as error:
@@ -294,6 +295,7 @@ class Appends(Operations):
             create=create,
             key=_key_use(request, messages),
             basis=model_basis(config),
+            payer=request.payer,
         )
         if _may_name_parent(request, context):
             command = await self._with_parent(replica, command, request, retry)

@@ -11,6 +11,7 @@ import msgspec
 
 from context_node.state.api.fields import Count
 from context_node.state.api.searches import Recall
+from context_node.state.api.usage import Payer
 from context_windows.preparation.new_messages import NewMessage
 
 TOKEN_BUDGET_MAX = 10_000_000
@@ -46,6 +47,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """Whether its question gets recalled messages; None leaves that to the policy."""
     settings: "CallSettings | None" = None
     """None takes those that are in force."""
+    payer: Payer | None = None
+    """For the usage of its messages."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
@@ -85,6 +88,7 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     has_references: bool = False
     """Whether references stand in place of files."""
     has_segments: bool = True
+    has_cache_marks: bool = True
 
 
 class NewText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -223,6 +227,7 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     format: str | None = None
 
 
+Attention = Literal["over_budget", "failing_summaries", "poor_cache"]
 ListOrder = Literal["id", "-last_message_at", "-updated_at"]
 
 
@@ -237,6 +242,7 @@ class ListContexts(msgspec.Struct, frozen=True):
     status: Literal["active", "tombstoned", "any"] = "active"
     metadata: Mapping[str, str] = {}
     order: ListOrder = "id"
+    attention: Attention | None = None
     limit: int = 100
     cursor: str | None = None
 

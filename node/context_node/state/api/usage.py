@@ -2,6 +2,8 @@
 
 from typing import Final
 
+import msgspec
+
 from context_windows.formats.usage import TokenUsage
 
 MODELS_MAX: Final = 32
@@ -12,6 +14,15 @@ OTHER_MODELS: Final = "other"
 
 Sums = tuple[TokenUsage, ...]
 """One for each model, in the order of their first use."""
+
+
+class Payer(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """For whom a model was called."""
+
+    prefix: str = ""
+    """That of the tenant."""
+    key_id: str = ""
+    """Empty for a call that the store has made itself."""
 
 
 def add_usage(sums: Sums, usage: TokenUsage, sign: int = 1) -> Sums:

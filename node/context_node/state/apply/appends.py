@@ -14,7 +14,7 @@ import msgspec
 
 from context_node.state.api.errors import Stale
 from context_node.state.api.results import Appended
-from context_node.state.api.usage import add_usage
+from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import (
     check_active,
@@ -41,6 +41,7 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.ledger import Charge, growth
 from context_node.state.shard.message_ids import (
     find_revision,
     first_result,
@@ -53,6 +54,7 @@ from context_node.state.shard.shard_state import CommandOutcome, Event, ShardSta
 from context_windows.compaction.lists import without_entries
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
+from context_windows.formats.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.messages.texts import said_text
@@ -409,6 +411,8 @@ def _add_messages(
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
+        if message.usage is not None:
+            _charge(state, context, command.payer or Payer(), message, replaced)
         item = _record_message(state, context, message, replaced, precedes)
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
@@ -428,6 +432,25 @@ def _add_messages(
             _note_provider_summary(context, item)
         replaced = None
     return items
+
+
+def _charge(
+    state: ShardState,
+    context: Context,
+    payer: Payer,
+    message: PreparedMessage,
+    former: Former | None,
+) -> None:
+    """Add the usage of a message to the ledger, before the message joins the window."""
+    usage, meta = message.usage, context.meta
+    assert usage is not None
+    at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
+    if former is None or former.opened.usage is None:
+        written = meta.history.tokens - (former.row.estimate if former else 0)
+        left_out = written - context.window.tokens if meta.window.trimmed_for else 0
+        state.changes.add_charge(Charge(at_ms, payer, usage, min(max(0, left_out), COUNT_MAX)))
+    elif any((added := growth(former.opened.usage, usage)).counts):
+        state.changes.add_charge(Charge(at_ms, payer, added, calls=0))
 
 
 def _note_provider_summary(context: Context, item: Item) -> None:

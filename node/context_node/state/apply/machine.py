@@ -103,6 +103,7 @@ from context_node.state.shard.context import (
     reconfigure,
 )
 from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk
+from context_node.state.shard.ledger import NoteUsage, with_report
 from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows
 from context_node.state.shard.policies import (
     changed_configs,
@@ -244,6 +245,8 @@ class Machine(ShardState):
                 return Done(), Event("configured", context.id)
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
+            case NoteUsage():
+                self._note_usage(command)
             case RestoreEvents():
                 self.changes.restored_events.append(command)
                 self.changes.pending_bytes += EVENT_BYTES * len(command.events)
@@ -367,6 +370,12 @@ class Machine(ShardState):
         is_bound = context.calibrate(command.extra_tokens)
         event = self.settle(context, command.rules, is_changed=False, is_bound=is_bound)
         return Put(False, meta.version, meta.revision), event
+
+    def _note_usage(self, command: NoteUsage) -> None:
+        reports = with_report(self.reports, command.key) if command.key else self.reports
+        if reports is not None:
+            self.reports = reports
+            self.changes.add_charge(replace(command.charge, at_ms=self.clock_ms))
 
     def _tombstone(self, command: Tombstone) -> CommandOutcome:
         context = self.existing(command)

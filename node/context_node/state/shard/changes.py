@@ -24,6 +24,7 @@ from context_node.state.shard.context import (
     MessageRow,
 )
 from context_node.state.shard.file_state import FileChanges
+from context_node.state.shard.ledger import Charge
 from context_node.state.shard.loads import RowBatch
 from context_windows.window.ranges import Range
 
@@ -33,6 +34,9 @@ PURGE_BYTES = 8 << 10
 """What a purge counts as a change, for the pages that its flush overwrites. So many purges are
 flushed in several parts, each of which fits on a full disk."""
 
+
+CHARGE_BYTES: Final = 256
+"""About the memory of a `Charge`."""
 
 REWRITES_MAX: Final = 1_000
 """Number of past windows that one command reads."""
@@ -120,6 +124,7 @@ class Changes:
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
     """Events, each with the id of its context, which is not stored. A call has none."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
+    charges: list[Charge] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)
     pending_bytes: int = 0
 
@@ -143,6 +148,11 @@ class Changes:
         """Store the window of a version. It has the whole text of a replacement."""
         self.rewrites.append((context.ordinal, version, record))
         self.pending_bytes += len(record)
+
+    def add_charge(self, charge: Charge) -> None:
+        """Add a call of a model to the ledger."""
+        self.charges.append(charge)
+        self.pending_bytes += CHARGE_BYTES
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Store a chunk of a content, unless the database has it."""

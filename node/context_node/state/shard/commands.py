@@ -18,10 +18,12 @@ from typing import Final
 import msgspec
 
 from context_node.state.api.searches import Coverage, Recall, Skipped
+from context_node.state.api.usage import Payer
 from context_node.state.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
 from context_node.state.shard.hiding import Hiding
+from context_node.state.shard.ledger import NoteUsage
 from context_node.state.shard.loads import Completion, LoadCommand
 from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
@@ -234,6 +236,8 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     basis: Basis | None = None
     extra_tokens: int | None = None
     """As in `ReportUsage`, from the usage of the last message."""
+    payer: Payer | None = None
+    """For the usage of its messages."""
 
 
 class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
@@ -595,6 +599,7 @@ Command = (
     | BeginWithdrawal
     | EndWithdrawals
     | NoteCall
+    | NoteUsage
     | RestoreEvents
     | WatchRetention
     | ForgetKeys

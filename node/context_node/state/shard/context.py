@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.api.errors import Unavailable
+from context_node.state.api.requests import Attention
 from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
 from context_node.state.shard.branches import Branch, Tree
@@ -458,6 +459,9 @@ CONTEXT_BYTES = 1024
 HISTORY_TOKENS_MAX = 2**53 - 1
 """Where `HistoryMeta.tokens` stops. Clients may give any count, and the database has 64 bits."""
 
+POOR_CACHE_TOKENS_MIN = 50_000
+"""With less input, a poor cache has not cost much."""
+
 REWRITTEN_MAX = 256
 """Maximum number of rewrites by hand that are remembered with their ranges. An `if_version` from
 before the oldest is a conflict."""
@@ -500,7 +504,7 @@ class Context:
     """Its own instructions and tools. They have a row of their own."""
     files: dict[bytes, HeldFile] = field(default_factory=dict)
     """The files of its messages, by digest. They have rows of their own."""
-    _terms: tuple[bytes, frozenset[int]] | None = None
+    _terms: tuple[object, frozenset[int]] | None = None
 
     @property
     def status(self) -> Status:
@@ -549,8 +553,10 @@ class Context:
     def index_terms(self) -> frozenset[int]:
         """Its terms in the index of lists. They are cached while their inputs stay."""
         meta, known = self.meta, self._terms
-        if known is None or known[0] is not meta.metadata:
-            known = self._terms = meta.metadata, index_terms(self.id, meta.metadata)
+        meta.window.tokens = self.window.tokens
+        inputs = meta.metadata, problems(meta)
+        if known is None or known[0] != inputs:
+            known = self._terms = inputs, index_terms(self.id, *inputs)
         return known[1]
 
     def note_stored(self) -> None:
@@ -670,6 +676,20 @@ def saved_tokens(meta: ContextMeta) -> int:
 def is_over_budget(meta: ContextMeta) -> bool:
     """Whether the stored window of an active context exceeds its budget."""
     return meta.status == ACTIVE and meta.window.tokens > messages_budget(meta)
+
+
+def problems(meta: ContextMeta) -> list[Attention]:
+    """Why a context needs attention. Its cache is poor if that has served less than half of its
+    input, and the input is so large that the model must have read the window several times."""
+    run, used = meta.window.run, meta.history.usage
+    billed = sum([each.input_tokens for each in used])
+    is_repeated = billed >= max(POOR_CACHE_TOKENS_MIN, 4 * meta.window.tokens)
+    found: dict[Attention, bool] = {
+        "over_budget": is_over_budget(meta),
+        "failing_summaries": run is not None and run.failures > 0,
+        "poor_cache": is_repeated and 2 * sum([each.cache_read_tokens for each in used]) < billed,
+    }
+    return [name for name in found if found[name]]
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:

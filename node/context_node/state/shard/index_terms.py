@@ -1,12 +1,13 @@
 """The terms under which the index of lists has a context, and those that a list looks up.
 
 A term is a 64-bit hash, so the index has no values of metadata. A context has a term for each
-scalar top-level field of its metadata, and for some prefixes of its id. Their number is limited,
+scalar top-level field of its metadata, some prefixes of its id, and each problem. They are few,
 because a flush moves all entries of a context that has a new message.
 """
 
 import math
 import re
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -31,9 +32,9 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(?P<rest>(\.[0-9]+)?([eE][+-]?[0-
 _NUMBER_CHARS_MAX: Final = 400
 
 
-def index_terms(context_id: str, metadata: bytes) -> frozenset[int]:
+def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) -> frozenset[int]:
     """All terms of a context. `metadata` is a JSON object."""
-    terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id))]
+    terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id)), *map(problem_term, problems)]
     fields = [
         (name, text)
         for name, value in msgspec.json.decode(metadata).items()
@@ -87,6 +88,11 @@ def field_term(name: str, text: str) -> int:
 def prefix_term(prefix: str) -> int:
     """The term of contexts with this one among their `indexed_prefixes`."""
     return _term(f"prefix {prefix}")
+
+
+def problem_term(problem: str) -> int:
+    """The term of contexts that need attention for this reason."""
+    return _term(f"problem {problem}")
 
 
 def _term(text: str) -> int:

@@ -10,7 +10,7 @@ import msgspec
 
 from context_node.state.api.requests import ListContexts, ListOrder
 from context_node.state.shard import index_terms as terms
-from context_node.state.shard.context import STATUSES, ContextMeta
+from context_node.state.shard.context import STATUSES, ContextMeta, problems
 
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders
@@ -39,6 +39,8 @@ class ListFilter:
         """Whether the list has this context."""
         if meta.status not in self.statuses or not context_id.startswith(self.prefix):
             return False
+        if self._request.attention and self._request.attention not in problems(meta):
+            return False
         wanted = self._request.metadata
         present = msgspec.json.decode(meta.metadata) if wanted else {}
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
@@ -46,9 +48,10 @@ class ListFilter:
     def searches(self) -> list[Search]:
         """What to look up. The caller also compares `statuses` and `prefix`."""
         request, is_exact = self._request, True
+        problem = [terms.problem_term(request.attention)] if request.attention else []
         if not request.metadata:
-            return [Search((), is_exact)]
-        fields: list[int] = []
+            return [Search((*problem,), is_exact)]
+        fields = [*problem]
         spellings: list[list[int]] = [[]]
         for name, text in request.metadata.items():
             if (number := terms.number_text(text)) == text:

@@ -120,6 +120,8 @@ class ShardState:
         self.retention = RetentionState()
         self.keys_since_ms = 0
         """Idempotency keys from before this time are forgotten in all contexts."""
+        self.reports = b""
+        """The newest idempotency keys of `NoteUsage`; see `with_report`."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 

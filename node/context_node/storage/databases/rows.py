@@ -20,6 +20,7 @@ from context_node.state.shard.context import (
     ContextMeta,
     context_size_bytes,
     is_over_budget,
+    problems,
     saved_tokens,
 )
 from context_node.state.shard.file_state import Upload
@@ -156,6 +157,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     reached_ms: int = 0
     withdrawals: dict[int, Withdrawal] = {}
     withdrawn_index: int = 0
+    reports: bytes = b""
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -183,6 +185,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         reached_ms=machine.reached_ms,
         withdrawals=machine.withdrawals,
         withdrawn_index=machine.withdrawn_index,
+        reports=machine.reports,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -259,6 +262,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
+    machine.reports = kept.reports
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
@@ -271,7 +275,7 @@ def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
     if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
-    terms = index_terms(end.id, meta.metadata)
+    terms = index_terms(end.id, meta.metadata, problems(meta))
     rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))

@@ -39,6 +39,7 @@ from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.storage.databases import files, search_index
 from context_node.storage.databases import tables as sql
 from context_node.storage.databases.audit import add_events
+from context_node.storage.databases.ledger import add_charges
 from context_node.storage.databases.listing import Listings, PrefixTotals
 from context_node.storage.databases.packing import unpack
 from context_node.storage.databases.prepared_rows import PreparedRows
@@ -524,6 +525,8 @@ class StateStore:
         if changes.audit or changes.restored_events:
             own = [event for event, _ in changes.audit]
             add_events(self._database, own, changes.restored_events)
+        if changes.charges:
+            add_charges(self._database, changes.charges)
         self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:

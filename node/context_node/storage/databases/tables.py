@@ -7,7 +7,7 @@ history takes several transactions, and ordinals are never reused. `preambles` h
 and tools of contexts, because the row in `contexts` is written at each append. `totals` has one row
 with the sums over `contexts`. `listings` is the index of lists, with an entry for each term of each
 context. Triggers update both at every write of the rows, so they need no scan after a start.
-`files.py` describes the tables of files, and `search_index.py` those of the search.
+`files.py`, `ledger.py` and `search_index.py` describe their own tables.
 """
 
 from typing import Any, Final
@@ -16,7 +16,7 @@ import apsw
 
 from context_node.state.shard.context import SEQ_MASK, rowid
 from context_node.state.shard.erasures import ERASED_DIGEST
-from context_node.storage.databases import search_index
+from context_node.storage.databases import ledger, search_index
 from context_node.storage.databases.packing import CHECKSUM_BYTES
 from context_node.storage.databases.rows import Applied, ContextRow
 from context_node.storage.databases.search_index import BLOCK_ROWS
@@ -89,6 +89,7 @@ CREATE TABLE file_chunks(
     digest BLOB NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, UNIQUE(digest, number));
 CREATE TABLE file_objects(digest BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE pending_file_deletions(digest BLOB PRIMARY KEY) WITHOUT ROWID;
+{ledger.SCHEMA}
 {search_index.SCHEMA}"""
 
 CONTEXT_COLUMNS: Final = ", ".join(ContextRow._fields)
@@ -171,6 +172,7 @@ DIGESTED: Final = (
     f"SELECT * FROM patched_metadata WHERE ordinal NOT IN {_GONE} ORDER BY ordinal, seq",
     "SELECT * FROM policies ORDER BY name",
     "SELECT number, event FROM audit ORDER BY number",
+    ledger.DIGESTED,
     "SELECT * FROM preambles ORDER BY ordinal",
     "SELECT * FROM file_holders ORDER BY ordinal, digest",
     f"SELECT * FROM file_objects WHERE digest IN {_HELD} ORDER BY digest",

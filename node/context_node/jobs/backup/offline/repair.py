@@ -177,6 +177,8 @@ class Repair:
                 self.losses.append(f"Shard {self._old.shard} has lost its copies of the policies.")
             if not _copy_rows(source, target, "audit", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
+            if not _copy_rows(source, target, "usage", "1"):
+                self.losses.append(f"Shard {self._old.shard} has lost sums of usage.")
             _copy_contents(source, target)
             uploads = machine_record(self._old.applied().machine).uploads
             lost_loads = [

@@ -1,0 +1,49 @@
+"""Counts the charges of the ledger for the metrics. Only the leader counts one, so the values of
+the nodes add up."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from context_node.state.api.usage import OTHER_MODELS
+from context_node.state.shard.ledger import Charge
+
+SERIES_MAX = 200
+"""Number of combinations of model, key and purpose. Further ones have the labels `other`."""
+
+_COUNTS: dict[tuple[str, str, str], Counter[str]] = {}
+
+
+def count_charge(charge: Charge) -> None:
+    """Count one that this process has proposed."""
+    usage, labels = charge.usage, (charge.usage.model, charge.payer.key_id, charge.purpose)
+    if labels not in _COUNTS and len(_COUNTS) >= SERIES_MAX:
+        labels = OTHER_MODELS, OTHER_MODELS, charge.purpose
+    _COUNTS.setdefault(labels, Counter()).update(
+        calls=charge.calls,
+        input=usage.input_tokens,
+        cached=usage.cache_read_tokens,
+        output=usage.output_tokens,
+        left_out=charge.left_out_tokens,
+    )
+
+
+def usage_metrics() -> Iterator[Metric]:
+    """What this process has counted."""
+    names = ["model", "key", "purpose"]
+    calls = CounterMetricFamily(
+        "contextstore_model_calls",
+        "Calls of models whose usage was reported, for an answer or for a policy's summary.",
+        labels=names,
+    )
+    tokens = CounterMetricFamily(
+        "contextstore_model_tokens",
+        "Their tokens: input, the cached part of it, output, and what the windows have left out.",
+        labels=[*names, "kind"],
+    )
+    for labels, counts in sorted(_COUNTS.items()):
+        calls.add_metric(labels, counts["calls"])
+        for kind in ("input", "cached", "output", "left_out"):
+            tokens.add_metric([*labels, kind], counts[kind])
+    yield from (calls, tokens)

@@ -1,0 +1,62 @@
+"""Adds calls of models to the ledger of usage, and sums it over all shards.
+
+A sum reads a few rows for each day, key and model. So its cost does not depend on the contexts.
+"""
+
+from dataclasses import dataclass
+from operator import add
+from typing import Literal, get_args
+
+from context_node.admission.scheduler import take_turn
+from context_node.control.placement.shard_ids import shard_for
+from context_node.service.routing import On, Operations, read, write
+from context_node.state.api.errors import accepted
+from context_node.state.shard.ledger import DAY_MS, Charge, NoteUsage
+from context_node.storage.databases.ledger import sums_by
+
+Column = Literal["day", "model", "key_id", "purpose"]
+Sums = dict[int | str, list[int]]
+"""By the value of a column: the calls, the `TokenUsage.counts`, and the tokens left out."""
+
+
+@dataclass(kw_only=True, eq=False)
+class Ledger(Operations):
+    """The operations of the ledger."""
+
+    async def charge(self, charge: Charge, key: str | None) -> None:
+        """Add a call. A repeat with its idempotency `key` adds nothing."""
+        key = key and f"{charge.payer.key_id} {key}"
+        await self.note_usage(shard_for(key or charge.payer.key_id, self.shards.count), charge, key)
+
+    @write(On.SHARD_LEADER)
+    async def note_usage(self, shard: int, charge: Charge, key: str | None) -> None:
+        """`charge` in one shard."""
+        accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
+
+    async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
+        """The last days in UTC, counted from 1970, and the usage of the tenants under a prefix in
+        that time. It has all acknowledged writes."""
+        today = self.now_ms() // DAY_MS
+        wanted = range(today + 1 - days, today + 1)
+        found: dict[Column, Sums] = {column: {} for column in get_args(Column)}
+        for shard in range(self.shards.count):
+            for column, rows in (await self.shard_usage(shard, wanted.start, prefix)).items():
+                for value, counts in rows:
+                    known = found[column].get(value)
+                    found[column][value] = [*map(add, known, counts)] if known else counts
+        return wanted, found
+
+    @read(On.SHARD_REPLICA)
+    async def shard_usage(
+        self, shard: int, first_day: int, prefix: str
+    ) -> dict[Column, list[tuple[int | str, list[int]]]]:
+        """The sums of one shard."""
+        replica = await self.shards.current(shard)
+        if replica.machine.changes.charges:
+            await replica.flusher.stored()
+        found = {}
+        for column in get_args(Column):
+            await take_turn()
+            rows = replica.store.query(*sums_by(column, first_day, prefix))
+            found[column] = [(value, [*map(int, counts)]) for value, *counts in rows]
+        return found

@@ -1,0 +1,59 @@
+"""The ledger of usage in a state database: one row for each day, tenant, key, model and purpose.
+
+Invariant: the rows depend on the order of the charges, but not on how flushes divide them.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import apsw
+
+from context_node.state.api.usage import MODELS_MAX, OTHER_MODELS
+from context_node.state.shard.ledger import DAY_MS, Charge
+
+DAYS_MAX: Final = 400
+"""Number of the newest days with usage that are kept."""
+
+_KEY: Final = "day, prefix, key_id, model, purpose"
+_COUNTS: Final = ("calls", "input", "output", "cache_read", "cache_write", "reasoning", "left_out")
+
+SCHEMA: Final = f"""CREATE TABLE usage(
+    day INTEGER NOT NULL, prefix TEXT NOT NULL, key_id TEXT NOT NULL, model TEXT NOT NULL,
+    purpose TEXT NOT NULL, {", ".join(f"{name} INTEGER NOT NULL" for name in _COUNTS)},
+    PRIMARY KEY({_KEY})) WITHOUT ROWID;"""
+DIGESTED: Final = f"SELECT * FROM usage ORDER BY {_KEY}"
+
+_MODELS: Final = "SELECT DISTINCT model FROM usage WHERE day=? AND prefix=? AND key_id=?"
+_ADD: Final = (
+    f"INSERT INTO usage VALUES({','.join('?' * 12)}) ON CONFLICT DO UPDATE SET "
+    + ", ".join(f"{name}={name}+excluded.{name}" for name in _COUNTS)
+)
+_FORGET: Final = """DELETE FROM usage WHERE day<(WITH RECURSIVE days(day) AS (
+    SELECT max(day) FROM usage UNION ALL
+    SELECT (SELECT max(day) FROM usage WHERE day<days.day) FROM days WHERE day NOTNULL LIMIT ?
+    ) SELECT min(day) FROM days)"""
+
+
+def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
+    """A key has `MODELS_MAX` models on one day, and its further ones are summed as one."""
+    models: dict[tuple[int, str, str], set[Any]] = {}
+    rows = []
+    for each in charges:
+        owner = each.at_ms // DAY_MS, each.payer.prefix, each.payer.key_id
+        if owner not in models:
+            models[owner] = {model for (model,) in connection.execute(_MODELS, owner)}
+        is_apart = each.usage.model in models[owner] or len(models[owner]) < MODELS_MAX
+        models[owner].add(model := each.usage.model if is_apart else OTHER_MODELS)
+        counts = each.calls, *each.usage.counts, each.left_out_tokens
+        rows.append((*owner, model, each.purpose, *counts))
+    connection.executemany(_ADD, rows)
+    connection.execute(_FORGET, (DAYS_MAX,))
+
+
+def sums_by(column: str, first_day: int, prefix: str) -> tuple[str, Sequence[Any]]:
+    """The query for each value of a column with its counts, from a day since 1970 on, for the
+    tenants whose prefixes begin with `prefix`."""
+    sums = ", ".join(f"total({name})" for name in _COUNTS)  # `sum` would raise at an overflow.
+    wanted = "day>=? AND substr(prefix, 1, ?)=?"
+    statement = f"SELECT {column}, {sums} FROM usage WHERE {wanted} GROUP BY 1"
+    return statement, (first_day, len(prefix), prefix)
