@@ -13,7 +13,7 @@ from functools import partial
 import msgspec
 
 from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
-from context_gateway.chains.recorder import Chat
+from context_gateway.chains.recorder import Bill, Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import check_files, is_cut
 from context_gateway.fitting import budget_within, recorded_settings
@@ -45,7 +45,8 @@ class Completion:
         self._asker = Asker(api_key, request.model, opening_digest(request.messages))
         self._named: Json | None = None
         self._room = Room()
-        """That of the last prompt."""
+        self._left_out_tokens = 0
+        """Both of the last prompt."""
 
     async def replies(self) -> AsyncGenerator[Reply, None]:
         """The response of the model's server, piece by piece. Raises `ApiError`."""
@@ -90,6 +91,7 @@ class Completion:
             for name in CEILINGS
             if type(wanted := request.members.get(name)) is int
         }
+        self._left_out_tokens = window.left_out_tokens
         self.report = _report(window, is_without_images=messages is not window.messages)
         return Prompt(
             {**request.members, **ceilings, "messages": messages}, window.used_tokens, images
@@ -112,13 +114,17 @@ class Completion:
     def _note(self, answer: Answer) -> None:
         """Count and record the answer, if the model has ended it."""
         request, services = self._request, self._services
-        if answer.usage:
-            services.metrics.count_tokens(read_counts(answer.usage))
-        if self._tenant is not None and answer.finish_reason is not None:
+        bill = None
+        if answer.usage and any(counts := read_counts(answer.usage)):
+            services.metrics.count_tokens(counts)
+            bill = Bill(answer.usage, request.model, self._left_out_tokens)
+        if self._tenant is not None and answer.finish_reason is None:
+            services.recorder.report(self._tenant, bill)
+        elif self._tenant is not None:
             chat = Chat(
                 [*request.messages, answer.message()],
                 "openai",
-                answer.usage and {**answer.usage, "model": request.model},
+                bill,
                 chat_names(request.members, self._headers),
                 recorded_settings(
                     request.model, request.messages, self._room, self._named, request.tools

@@ -21,7 +21,7 @@ from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
 from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
 from context_gateway.chains.recognition import MARK, newest_mark
-from context_gateway.chains.recorder import Chat
+from context_gateway.chains.recorder import Bill, Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
@@ -78,6 +78,8 @@ class Turn:
         """The `named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
         self._tools: list[Json] | None = None
+        self._left_out_tokens = 0
+        """Of the last window from the library."""
 
     async def count_tokens(self) -> int:
         """The size of the window that the model would get."""
@@ -208,7 +210,9 @@ class Turn:
         own = {"instructions": request.body.instructions, "tools": self._tools}
         given: Json = {name: value for name, value in own.items() if value}
         given |= {"model": request.model, "budget": self._budget(self._room)}
-        return await self._services.fitter.fit(items, self._named, **given)
+        window = await self._services.fitter.fit(items, self._named, **given)
+        self._left_out_tokens = window.left_out_tokens
+        return window
 
     def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
         call = partial(self._services.upstream.complete, self._asker.api_key)
@@ -303,17 +307,19 @@ class Turn:
             raise retries.answered_twice() from None
 
     def _record(self, output: Output, ended: Json) -> None:
-        """Record a history with `store: false`, if the operator wants that."""
+        """Record a history with `store: false` if the operator wants that, or else its usage."""
         request, usage = self._request, ended["usage"]
-        if (
-            self._tenant
-            and self._settings.record_all
-            and not (self._stored or request.names_stored)
-        ):
+        if self._tenant is None or self._stored:
+            return
+        is_billed = usage and any(read_counts(usage))
+        bill = Bill(usage, request.model, self._left_out_tokens) if is_billed else None
+        if not self._settings.record_all or request.names_stored:
+            self._services.recorder.report(self._tenant, bill)
+        else:
             chat = Chat(
                 envelopes_first([*request.items, *map(without_logprobs, output.items)]),
                 FORMAT,
-                usage and {**usage, "model": request.model},
+                bill,
                 self._names,
                 recorded_settings(
                     request.model, request.items, self._room, self._named, self._tools

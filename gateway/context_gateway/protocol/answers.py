@@ -59,7 +59,7 @@ class Answer:
     def feed(self, chunk: Json) -> None:
         """Never raises: a member of the wrong type counts as missing."""
         choice = first_choice(chunk)
-        self.usage = _object(_object(chunk).get("usage")) or self.usage
+        self.usage = _usage(_object(chunk)) or self.usage
         self.finish_reason = _string(choice.get("finish_reason")) or self.finish_reason
         delta = plain_delta(choice)
         for call in _objects(delta.pop("tool_calls", None)):
@@ -210,3 +210,13 @@ def _object(value: Any) -> Json:
 
 def _objects(value: Any) -> list[Json]:
     return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
+
+
+def _usage(chunk: Json) -> Json:
+    """A stream has `usage` only if the app asks for it, but llama-server always adds `timings`."""
+    usage = _object(chunk.get("usage"))
+    match chunk.get("timings"):
+        case {"cache_n": int(cached), "prompt_n": int(new), "predicted_n": int(said)} if not usage:
+            counts = {"prompt_tokens": cached + new, "completion_tokens": said}
+            return counts | {"prompt_tokens_details": {"cached_tokens": cached}}
+    return usage

@@ -1,0 +1,96 @@
+"""The store counts each call of the model once, whether or not its answer is stored."""
+
+from collections.abc import Callable
+from uuid import uuid4
+
+import httpx
+import pytest
+
+from contextstore import Store
+from support.gateway.gateways import Gateway, running_gateway, user
+from support.gateway.llama import running_llama
+from support.gateway.model_server import Json, Model
+from support.machine.waiting import wait_until
+from support.nodes.processes import RunningNode
+
+pytestmark = pytest.mark.slow
+
+NAMES = "calls", "input_tokens", "cache_read_tokens", "output_tokens"
+
+
+def totals(store: Store) -> list[int]:
+    total = store.request("GET", "/v1/usage")["total"]
+    return [total[name] for name in NAMES]
+
+
+def added(store: Store) -> Callable[[], list[int]]:
+    before = totals(store)
+    return lambda: [now - old for now, old in zip(totals(store), before, strict=True)]
+
+
+def call_in_every_way(gateway: Gateway) -> int:
+    """Returns the number of calls."""
+    history: list[Json] = [{"role": "system", "content": str(uuid4())}]
+    options: Json = {"max_tokens": 8, "temperature": 0, "user": str(uuid4())}
+    for question in ("Name a city.", "Another one.", "And a river."):
+        history.append(user(question))
+        answer = gateway.chat(history, **options).raise_for_status().json()
+        gateway.chat(history, **options).raise_for_status()  # Another try, with the same answer.
+        history.append(answer["choices"][0]["message"])
+    first = gateway.ask("Name a city.", max_output_tokens=16)
+    gateway.ask("Another one.", max_output_tokens=16, previous_response_id=first["id"])
+    gateway.ask("Name a river.", max_output_tokens=16, store=False)
+    return 9
+
+
+def test_the_totals_are_those_of_the_model_and_of_one_tenant(
+    gateway: Gateway, model: Model, store: Store, node: RunningNode, keys: dict[str, str]
+):
+    counted, first = added(store), len(model.usages)
+    calls = call_in_every_way(gateway)
+    billed = [
+        (1, each["prompt_tokens"], each["prompt_tokens_details"]["cached_tokens"], 5)
+        for each in model.usages[first:]
+    ]
+
+    wait_until(lambda: counted()[0] >= calls, "the reports", every_s=0.02)
+    assert counted() == [*map(sum, zip(*billed, strict=True))]
+    with Store(node.url, keys["other"]) as other, Store(node.url, keys["admin"]) as admin:
+        assert totals(other) == [0] * 4 and not other.request("GET", "/v1/usage")["keys"]
+        assert [each["name"] for each in admin.request("GET", "/v1/usage")["keys"]] == ["acme"]
+    assert 'contextstore_model_calls_total{key="' in httpx.get(f"{node.url}/metrics").text
+
+
+def test_what_the_window_of_an_unstored_request_lacks_is_counted(
+    gateway: Gateway, model: Model, store: Store
+):
+    def left_out() -> int:
+        return store.request("GET", "/v1/usage")["total"]["left_out_tokens"]
+
+    before, turn = left_out(), [user("word " * 500), {"role": "assistant", "content": "Fine."}]
+    gateway.ask([*turn * 20, user("And?")], store=False)
+    wait_until(lambda: left_out() > before, "the report", every_s=0.02)
+    kept = sum("word" in str(each) for each in model.requests[-1]["messages"])
+    assert 1 <= (left_out() - before) / (500 * (20 - kept)) < 1.5  # The model's count is estimated.
+
+
+@pytest.mark.timeout(900)
+def test_the_totals_are_those_of_a_real_llama_server(
+    node: RunningNode, keys: dict[str, str], store: Store
+):
+    """Its metrics count the tokens that it has read anew, and those that it has written."""
+    counted = added(store)
+    with (
+        running_llama(2_048, "--metrics") as llama,
+        running_gateway(node.url, str(llama.base_url), key=keys["acme"]) as gateway,
+    ):
+        calls = call_in_every_way(gateway) + 1
+        gateway.chat([user("Name a sea.")], stream=True, max_tokens=8).raise_for_status()
+        wait_until(lambda: counted()[0] >= calls, "the reports", every_s=0.02)
+        lines = llama.get("/metrics").text.splitlines()
+    own = {name: float(value) for name, value in (x.split() for x in lines if x[0] != "#")}
+
+    count, read, cached, written = counted()
+    assert count == calls and cached > 0
+    assert read - cached == own["llamacpp:prompt_tokens_total"]
+    assert written == own["llamacpp:tokens_predicted_total"]
