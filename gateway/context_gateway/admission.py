@@ -95,6 +95,8 @@ class _Lease:
     taken_bytes: int = 0
     """0 when the request has ended."""
     used_bytes: int = 0
+    heir: "asyncio.Task[None] | None" = None
+    """Has the room from the end of the request until its own."""
 
 
 _lease: ContextVar[_Lease | None] = ContextVar("lease", default=None)
@@ -127,8 +129,11 @@ class Admission:
             clear_frames(error.__traceback__)  # They are in a cycle, and may have much.
             raise
         finally:
-            self._end(lease.taken_bytes)
-            lease.taken_bytes = 0
+            taken_bytes, lease.taken_bytes = lease.taken_bytes, 0
+            if lease.heir is None:
+                self._end(taken_bytes)
+            else:
+                lease.heir.add_done_callback(lambda _: self._end(taken_bytes))
             _lease.reset(token)
             with suppress(BufferError):  # A thread still reads it.
                 body.clear()
@@ -205,6 +210,12 @@ def briefly() -> Iterator[None]:
     yield
     if lease := _lease.get():
         lease.used_bytes = before
+
+
+def leave_room_to(task: asyncio.Task[None]) -> None:
+    """If the running request is large, its room is free only when this task has ended too."""
+    if (lease := _lease.get()) and lease.used_bytes > LARGE_BYTES:
+        lease.heir = task
 
 
 def hold_chunk(json: bytes | bytearray) -> None:

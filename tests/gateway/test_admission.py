@@ -51,6 +51,26 @@ async def test_a_large_request_waits_for_room_and_small_ones_pass_it() -> None:
 
 
 @in_loop
+async def test_the_recording_of_a_large_request_keeps_its_room(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+    monkeypatch.setattr(admission, "LARGE_BYTES", len(LARGE))
+    gate, stored = Admission(MEMORY_BYTES), asyncio.Future[None]()
+
+    async def record() -> None:
+        await stored
+
+    async with gate.admitted(len(LARGE), pieces(LARGE)):
+        admission.leave_room_to(recording := asyncio.create_task(record()))
+    with pytest.raises(ApiError):
+        await admit(gate, LARGE)
+    stored.set_result(None)
+    await recording
+    await admit(gate, LARGE)
+
+
+@in_loop
 async def test_a_request_that_gets_no_room_is_told_to_retry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

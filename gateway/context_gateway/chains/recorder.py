@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_gateway.admission import in_thread_if_large, used_bytes
+from context_gateway.admission import in_thread_if_large, leave_room_to, used_bytes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.tenants import CHAINS_MAX, Tenant
 from context_gateway.chains.writes import configure, in_batches
@@ -80,6 +80,7 @@ class Recorder:
         task = asyncio.create_task(self._record(tenant, chat), name="recording")
         self._tasks[task] = used_bytes()
         task.add_done_callback(self._tasks.pop)
+        leave_room_to(task)
 
     def report(self, tenant: Tenant, bill: Bill | None) -> None:
         """Begin to report the usage of an answer that is not stored."""
