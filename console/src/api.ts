@@ -16,6 +16,8 @@ export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
 export type { SearchResponse, SearchResult };
 export type Explained = components["schemas"]["Explained"];
 export type Item = components["schemas"]["WindowItem"];
+export type UsageRow = components["schemas"]["UsageRow"];
+export type UsageResponse = components["schemas"]["UsageResponse"];
 export type Part = components["schemas"]["Part"];
 
 const KEY = "contextstore.key";
@@ -100,24 +102,27 @@ export const getRequest = (id: string, format: string, version: number | null) =
     query: { at_version: version, nearest: version === null ? null : "earlier", format },
   });
 
-/** The words of the list's search field. Those like `user=42` select by metadata. */
+/** The words of the list's search field. Those like `user=42` and `attention:poor_cache` select. */
 export function parseSearch(search: string) {
   const words: string[] = [];
   const metadata: Query = {};
+  let attention: string | undefined;
   for (const word of search.split(/\s+/).filter(Boolean)) {
     const [name, ...value] = word.split("=");
     if (name && value.length) metadata[`metadata.${name}`] = value.join("=");
+    else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
+      attention = word.split(":")[1];
     else words.push(word);
   }
-  return { words: words.join(" "), metadata };
+  return { words: words.join(" "), metadata, attention };
 }
 
 /** Contexts by their last message. A word of `search` is the beginning of their ids. */
 export async function listContexts(search: string, cursor?: string): Promise<ContextsResponse> {
-  const { words, metadata } = parseSearch(search);
+  const { words, metadata, attention } = parseSearch(search);
   if (!/^[\w.:~@-]{0,256}$/.test(words)) return { contexts: [], next_cursor: null };
   const query = { order: "-last_message_at", limit: 50, cursor, prefix: words, ...metadata };
-  return call("GET", "/contexts", { query });
+  return call("GET", "/contexts", { query: { ...query, attention } });
 }
 
 /** The messages with the words of `search`, in all contexts that it selects. */

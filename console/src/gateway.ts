@@ -3,7 +3,8 @@
 import type { Message } from "./api.ts";
 
 /** The gateway sets the budget of such a chat in each request. */
-export const isGatewayChat = (id: string) => /(^|[._:~@-])conv_[0-9A-Za-z]{14}$/.test(id);
+export const isGatewayChat = (id: string) =>
+  /(^|[._:~@-])(conv_[0-9A-Za-z]{14}|chat_[0-9a-f]{24})$/.test(id);
 
 /** The gateway's record of a response, which is no part of the conversation. */
 export const isRecord = ({ id, erased, parts }: Message) =>

@@ -94,7 +94,7 @@ export function List({ chosen, onEmpty, children }: Props) {
           ref={field}
           type="search"
           aria-label="Search by words, id or metadata"
-          placeholder="Search: words, id or user=42"
+          placeholder="Words, id or user=42"
           title="Words of a message, the beginning of an id, or a metadata field like user=42. Shortcut: /"
           value={search}
           onInput={(event) => setSearch(event.currentTarget.value)}
@@ -109,9 +109,7 @@ export function List({ chosen, onEmpty, children }: Props) {
         ))}
       </ul>
       {contexts?.length === 0 && !words && (
-        <p class="quiet">
-          {search ? "No conversation has this metadata." : "No conversations yet."}
-        </p>
+        <p class="quiet">{search ? "No conversation matches this." : "No conversations yet."}</p>
       )}
       {cursor && (
         <button class="link" onClick={more}>

@@ -8,6 +8,7 @@ import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
 import { KeyForm } from "./key.tsx";
 import { List } from "./list.tsx";
 import { addressOf, type Place, placeOf } from "./address.ts";
+import { Overview } from "./overview.tsx";
 import { PrivacyPage } from "./privacy/page.tsx";
 import { Reader } from "./conversation/reader.tsx";
 import { Welcome } from "./welcome.tsx";
@@ -22,7 +23,7 @@ function Console() {
   const [hash, setHash] = useState(location.hash);
   /** The address as the console has last read or written it. */
   const address = useRef(hash);
-  const [isEmpty, setEmpty] = useState(false);
+  const [isEmpty, setEmpty] = useState<boolean>();
   const [isRefused, setRefused] = useState(false);
   const [session, setSession] = useState(0);
   const state = useCluster(session);
@@ -82,8 +83,10 @@ function Console() {
         <PrivacyPage />
       ) : id ? (
         <Reader key={id} place={place} onPlace={show} />
+      ) : isEmpty ? (
+        <Welcome />
       ) : (
-        <Welcome isEmpty={isEmpty} />
+        isEmpty === false && <Overview />
       )}
     </div>
   );

@@ -1,11 +1,11 @@
-/** What people see before they choose a conversation. */
+/** What people see before there is any conversation. */
 
 import { useEffect, useState } from "preact/hooks";
 
 import { getPrefix, key } from "./api.ts";
 import { loadSamples, SAMPLES } from "./samples.ts";
 
-export function Welcome({ isEmpty }: { isEmpty: boolean }) {
+export function Welcome() {
   const [error, setError] = useState("");
   const [isLoading, setLoading] = useState(false);
   const [prefix, setPrefix] = useState("");
@@ -32,23 +32,14 @@ export function Welcome({ isEmpty }: { isEmpty: boolean }) {
         sends it the <dfn>window</dfn>: the part of the conversation that fits. Here you see both
         side by side, and why the model does not get a message.
       </p>
-      {isEmpty ? (
-        <>
-          <p>
-            <button class="main" disabled={isLoading} onClick={load}>
-              {isLoading ? "Loading…" : "Load two sample conversations"}
-            </button>
-          </p>
-          {error && <p role="alert">{error}</p>}
-          <h2>Or save your own</h2>
-          <Commands prefix={prefix} />
-        </>
-      ) : (
-        <details>
-          <summary>Save a conversation from the terminal</summary>
-          <Commands prefix={prefix} />
-        </details>
-      )}
+      <p>
+        <button class="main" disabled={isLoading} onClick={load}>
+          {isLoading ? "Loading…" : "Load two sample conversations"}
+        </button>
+      </p>
+      {error && <p role="alert">{error}</p>}
+      <h2>Or save your own</h2>
+      <Commands prefix={prefix} />
     </main>
   );
 }

@@ -9,6 +9,13 @@ export function nameOf({ id, metadata: { title }, preview }: ContextResponse): s
 
 export const number = (value: number) => value.toLocaleString("en");
 
+/** Such as 1.2M. */
+export const short = (value: number) =>
+  value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+export const percent = (part: number, whole: number) =>
+  whole ? `${Math.floor((100 * part) / whole)} %` : "–";
+
 export function count(value: number, noun: string): string {
   return `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 }

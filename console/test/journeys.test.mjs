@@ -502,7 +502,7 @@ for (const [name, options] of Object.entries({
     for (const hash of ["", "#/sample-trip", "#/sample-agent"]) {
       await page.goto(`${node.url}/${hash}`);
       await page
-        .getByText(hash ? /The model gets \d/ : "Save a conversation")
+        .getByText(hash ? /The model gets \d/ : "Overview")
         .first()
         .waitFor();
       assert.deepEqual(await barriers(page), []);

@@ -9,8 +9,8 @@ export interface Range {
   state: Explained["state"] | "later";
   messages: Message[];
   why: string;
-  /** The size of these messages in the window. */
-  tokens: number;
+  /** These messages as the window has them. */
+  items: Item[];
   /** The messages that the model gets in place of the range. */
   summaries: Item[];
   /** The version of the change. */
@@ -42,7 +42,7 @@ const REASONS: Record<string, string> = {
   budget: "The window was over its budget. Earlier messages left.",
   items: "The window had too many messages. Earlier ones left.",
   bytes: "The window had too many bytes. Earlier messages left.",
-  compact: "The policy or your app replaced them.",
+  compact: "Your app replaced them.",
   rebuild: "The window was built again.",
   erasure: "A message was erased.",
   hide: "Messages were hidden or shown again.",
@@ -96,7 +96,7 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
         question,
         why,
         summaries,
-        tokens: 0,
+        items: [],
         messages: [message],
       });
     }
@@ -104,10 +104,10 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
   for (const range of ranges.filter(({ state }) => state === "other_branch")) {
     [range.from, range.to] = [range.messages[0]!.seq, range.messages.at(-1)!.seq];
   }
-  for (const { seq, token_count } of window.messages) {
-    // Also of messages that are not on the page.
-    const range = seq !== null && ranges.find(({ from, to }) => from <= seq && seq <= to);
-    if (range) range.tokens += token_count;
+  for (const item of window.messages) {
+    // Also messages that are not on the page.
+    const { seq } = item;
+    if (seq !== null) ranges.find(({ from, to }) => from <= seq && seq <= to)?.items.push(item);
   }
   return ranges;
 }
@@ -115,6 +115,14 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
 function whyOf({ state, reason = "" }: Explained): string {
   if (state === "hidden") return "A user or your app has hidden or cleared this part.";
   return state === "skipped" ? "The policy leaves out such parts." : (REASONS[reason] ?? "");
+}
+
+/** Who asked for the summary of a range; empty if that was the app. */
+export function askerOf({ state, summaries }: Range): string {
+  const { policy, model } = (summaries[0]?.metadata?.summary ?? {}) as Record<string, unknown>;
+  if (state !== "summarized" || typeof policy !== "string") return "";
+  const writer = typeof model === "string" ? `the model “${model}”` : "its webhook";
+  return `The policy “${policy}” asked ${writer} for it.`;
 }
 
 export const titleOf = ({ from, state, to }: Range) =>

@@ -12,7 +12,7 @@ import { Branches, Forks, Switcher } from "./branches.tsx";
 import { DetailsButton, Facts } from "./details.tsx";
 import { ClearedNotice, ClearedSeq, HiddenLabel } from "./hiding.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
-import { isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
+import { askerOf, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
 import { type Conversation, isMissing, isPassing, type Jump, useConversation } from "./state.ts";
@@ -263,7 +263,9 @@ interface NoteProps {
 }
 
 function Note({ id, range, onVersion }: NoteProps) {
-  const { from, question, state, summaries, to, tokens, version, why } = range;
+  const { from, items, question, state, summaries, to, version } = range;
+  const tokens = items.reduce((sum, item) => sum + item.token_count, 0);
+  const why = askerOf(range) || range.why;
   return (
     <aside>
       <div>
@@ -288,8 +290,35 @@ function Note({ id, range, onVersion }: NoteProps) {
             See the last window with {from === to ? "it" : "them"}
           </button>
         ) : null}
+        {items.length > 0 && <Items id={id} range={range} />}
       </div>
     </aside>
+  );
+}
+
+/** The messages of the window that are on the page, a line each. */
+function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">) {
+  const [first, last] = [messages[0]!.seq, messages.at(-1)!.seq];
+  return (
+    <ol class="items">
+      {items
+        .filter(({ seq }) => first <= seq! && seq! <= last)
+        .map(({ parts, role, seq, token_count }) => {
+          const text = parts.map((part) => part.text ?? part.name ?? `[${part.type}]`).join(" ");
+          return (
+            <li key={seq}>
+              {/* As an attribute, so that a search in the page finds each text once. */}
+              <a
+                href={addressOf({ id, message: seq })}
+                aria-label={`Message ${seq}`}
+                data-role={role}
+                data-text={text.slice(0, 80)}
+              />
+              <span title="Tokens">{number(token_count)}</span>
+            </li>
+          );
+        })}
+    </ol>
   );
 }
 

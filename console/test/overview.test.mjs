@@ -1,0 +1,99 @@
+// The overview of the console, and the page of a chat on a phone, in a real browser.
+
+import assert from "node:assert/strict";
+import { after, afterEach, before, test } from "node:test";
+
+import { barriers, picture } from "./page.mjs";
+import { open, startBrowser, startNode } from "./servers.mjs";
+
+const PHONE = { viewport: { width: 390, height: 800 } };
+const TITLES = ["Refund for order 4411", "Plan a trip to Porto", "Fix the nightly export"];
+let browser;
+let node;
+
+/** Made-up chats over four weeks, whose windows of 8,000 tokens are mostly cached. */
+async function addChat(id, title, daysAgo, turns, cachedShare, settings = {}) {
+  const model = daysAgo % 3 ? "claude-opus-4-5" : "gpt-5.6";
+  const metadata = { title, user: "42" };
+  await node.call("PUT", `/contexts/${id}`, { model, token_budget: 8000, metadata, ...settings });
+  const inserted_at = new Date(Date.now() - daysAgo * 86_400_000).toISOString();
+  for (let turn = 0; turn < turns; turn += 1) {
+    const input_tokens = Math.min(7000, 1500 * (turn + 1));
+    const cache_read_tokens = turn && Math.round(cachedShare * input_tokens);
+    const usage = { input_tokens, cache_read_tokens, output_tokens: 400 };
+    const messages = [
+      { role: "user", content: `Question ${turn + 1}`, token_count: 1100, inserted_at },
+      { role: "assistant", content: `Answer ${turn + 1}`, token_count: 400, inserted_at, usage },
+    ];
+    await node.call("POST", `/contexts/${id}/messages`, { messages });
+  }
+}
+
+before(async () => {
+  [browser, node] = await Promise.all([startBrowser(), startNode()]);
+  const days = Array.from({ length: 28 }, (_, daysAgo) => daysAgo);
+  await Promise.all(
+    days.map((ago) => addChat(`chat-${ago}`, TITLES[ago % 3], ago, 8 + ((ago * 5) % 9), 0.85)),
+  );
+  await addChat("cold", "Support with a clock in its prompt", 1, 12, 0);
+  await addChat("full", "Questions about a long contract", 0, 0, 0);
+  const message = { role: "user", content: "The contract", token_count: 9000, pinned: true };
+  await node.call("POST", "/contexts/full/messages", { message });
+});
+afterEach(() => Promise.all(browser.contexts().map((each) => each.close())));
+after(() => Promise.all([browser?.close(), node?.stop()]));
+
+test("the overview has the totals, and a chat that needs attention is one click away", async () => {
+  const { total } = await node.call("GET", "/usage");
+  const page = await open(browser, node.url);
+  await page.getByText(`in ${total.calls} calls`).waitFor();
+  const cached = Math.floor((100 * total.cache_read_tokens) / total.input_tokens);
+  assert.equal(await page.locator(".figure").nth(1).innerText(), `${cached} %`);
+  assert.equal(await page.locator(".days g").count(), 30);
+  await page.locator(".attention li", { hasText: "Over budget" }).getByText("9,000 of").waitFor();
+  assert.deepEqual(await barriers(page), []);
+  await picture(page, "overview");
+
+  await page.getByLabel("Period").selectOption("7");
+  await page.waitForFunction(() => document.querySelectorAll(".days g").length === 7);
+  await page.locator(".attention li", { hasText: "Poor cache" }).getByRole("link").click();
+  await page.getByRole("heading", { name: "Support with a clock" }).waitFor();
+  await page.getByRole("searchbox").fill("attention:over_budget");
+  await page.locator(".list li:only-child", { hasText: "long contract" }).waitFor();
+  assert.deepEqual(page.problems, []);
+});
+
+test("the margin lists the window, and says who asked for a summary", async () => {
+  const summary = (covers, metadata) => ({
+    covers,
+    replacement: [{ role: "user", content: "They talked.", metadata }],
+  });
+  await addChat("short", "A short chat", 0, 4, 0.85);
+  await node.call("POST", "/contexts/short/compact", summary([1, 2], {}));
+  const byPolicy = { summary: { policy: "brief", model: "small" } };
+  await node.call("POST", "/contexts/short/compact", summary([3, 4], byPolicy));
+  const page = await open(browser, `${node.url}/#/short`);
+  await page.getByText("Your app replaced them.").waitFor();
+  await page.getByText("The policy “brief” asked the model “small” for it.").waitFor();
+  const listed = await page
+    .locator(".items a")
+    .evaluateAll((all) => all.map((a) => a.dataset.text));
+  assert.deepEqual(listed, ["Question 3", "Answer 3", "Question 4", "Answer 4"]);
+  assert.deepEqual(await barriers(page), []);
+  await picture(page, "margin");
+});
+
+test("on a phone nothing is cut off, and the conversation gets most of the screen", async () => {
+  const page = await open(browser, node.url, PHONE);
+  await page.getByText("Tokens by day").waitFor();
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+  await page.goto(`${node.url}/#/chat-1`);
+  await page.locator(".chart").waitFor();
+  assert((await page.locator(".scroll").boundingBox()).y < 0.22 * 800);
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+
+  await page.setViewportSize({ width: 1280, height: 800 });
+  const field = page.getByRole("searchbox");
+  await field.fill(await field.getAttribute("placeholder"));
+  assert(await field.evaluate((input) => input.scrollWidth <= input.clientWidth));
+});
