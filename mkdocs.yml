@@ -57,7 +57,7 @@ nav:
       - Search: api/search.md
       - Streams: api/streams.md
       - Exports and erasures: api/privacy.md
-      - Keys, shards and health: api/node.md
+      - Keys, usage and health: api/node.md
   - Operating it:
       - Operations: operating/operations.md
       - Security: operating/security.md
