@@ -9,7 +9,7 @@ import pytest
 from contextstore import Store
 from support.gateway.gateways import Gateway, running_gateway, user
 from support.gateway.llama import running_llama
-from support.gateway.model_server import Json, Model
+from support.gateway.model_server import Json, Model, end, text
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
@@ -59,6 +59,14 @@ def test_the_totals_are_those_of_the_model_and_of_one_tenant(
         assert totals(other) == [0] * 4 and not other.request("GET", "/v1/usage")["keys"]
         assert [each["name"] for each in admin.request("GET", "/v1/usage")["keys"]] == ["acme"]
     assert 'contextstore_model_calls_total{key="' in httpx.get(f"{node.url}/metrics").text
+
+
+def test_a_model_that_always_says_the_same_is_counted_each_time(
+    gateway: Gateway, model: Model, store: Store
+):
+    model.plays.extend([[text("Fine."), end()]] * 9)
+    counted, calls = added(store), call_in_every_way(gateway)
+    wait_until(lambda: counted()[0] == calls, "the reports", every_s=0.02)
 
 
 def test_what_the_window_of_an_unstored_request_lacks_is_counted(

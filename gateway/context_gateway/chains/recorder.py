@@ -70,7 +70,7 @@ class Recorder:
         self._tasks: dict[asyncio.Task[None], int] = {}
         self._reports: set[asyncio.Task[None]] = set()
         self._contexts: dict[str, asyncio.Future[str | None]] = {}
-        """By the newest pair of a chat, the id of its context once it is recorded that far."""
+        """By the newest answer of a chat, the id of its context once it is recorded that far."""
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
         """Begin to record the chat of the running request."""
@@ -98,13 +98,13 @@ class Recorder:
 
     async def _record(self, tenant: Tenant, chat: Chat) -> None:
         answers = await in_thread_if_large(lambda: answers_in(chat.messages))
-        if (newest := len(answers.ends) - 2) < 0:
+        if len(answers.ids) < 2:
             self.report(tenant, chat.bill)
             return self._metrics.recordings.labels("skipped").inc()
         scope = msgspec.json.encode([tenant.prefix, chat.names], order="sorted").decode()
-        earlier = self._contexts.pop(answers.pair(newest - 1, scope), None) if newest else None
-        twin = self._contexts.get(answers.pair(newest, scope))
-        recorded = self._contexts[answers.pair(newest, scope)] = asyncio.Future()
+        before, key = (digest_text((scope + each).encode()) for each in answers.ids[-2:])
+        earlier, twin = self._contexts.pop(before, None), self._contexts.get(key)
+        recorded = self._contexts[key] = asyncio.Future()
         if len(self._contexts) > CHAINS_MAX:
             del self._contexts[next(iter(self._contexts))]
         context_id, is_new = None, False
