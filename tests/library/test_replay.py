@@ -51,6 +51,12 @@ def test_a_cache_serves_what_its_provider_would(
     assert cache.serve(blocks(second)) == billed
 
 
+def test_some_models_cache_only_a_longer_beginning() -> None:
+    request = [Block(b"a", 3_000, is_marked=True)]
+    assert PromptCache("anthropic", "claude-sonnet-4-5").serve(request).written == 3_000
+    assert PromptCache("anthropic", "claude-opus-4-5").serve(request).written == 0
+
+
 def session(steps: int = 40) -> list[Json]:
     """One task, whose first result names the file that the last call needs."""
     messages: list[Json] = [
@@ -93,6 +99,16 @@ def test_each_method_is_scored_by_what_its_windows_have() -> None:
     assert ours.perfect_bill <= ours.bill < 1.1 * ours.perfect_bill
 
 
+def test_output_that_comes_as_a_users_message_is_no_task() -> None:
+    messages = [{"role": "user", "content": "Mend the failing test of the parser in src/a_1.py."}]
+    for _ in range(20):
+        output = f"<returncode>0</returncode>{' word' * 900}"
+        messages.append({"role": "assistant", "content": "Look.\n```bash\ncat src/a_1.py\n```"})
+        messages.append({"role": "user", "content": output})
+    careful, ours = score(methods.CAREFUL, messages), score("ours", messages)
+    assert careful.with_task < ours.with_task == ours.calls == ours.identifiers == 20
+
+
 def test_a_result_that_is_too_large_is_cut_and_a_call_that_is_counts_as_a_fault() -> None:
     messages = session(3)
     messages[3]["content"] = "word " * 9_000
@@ -103,7 +119,7 @@ def test_a_result_that_is_too_large_is_cut_and_a_call_that_is_counts_as_a_fault(
 
 
 def test_the_bill_of_our_policy_is_that_of_the_windows_of_fit() -> None:
-    messages, cache, read = session(), PromptCache(ANTHROPIC), 0
+    messages, cache, read = session(), PromptCache(ANTHROPIC, CLAUDE), 0
     reader = BlockReader("anthropic", CLAUDE, "claude-3-estimate")
     for end in range(2, len(messages), 2):
         window = fit(messages[:end], model=CLAUDE, budget=6_000, policy="agent", format="anthropic")

@@ -20,7 +20,7 @@ def main() -> None:
         command.run(parser.parse_args())
     except ApiError as error:
         sys.exit(error.message)
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, BrokenPipeError):
         sys.exit(130)
 
 

@@ -41,7 +41,7 @@ HELD_MESSAGES_MAX = 64
 RECALLED = "<recalled>\nQuotes"
 """The beginning of a recalled block that belongs to one question."""
 
-_WITH_BREAKPOINTS = re.compile(r"gpt-(?:5\.[6-9]|[6-9])")
+_WITH_BREAKPOINTS = re.compile(r"gpt-(?:5\.(?:[6-9]|\d\d)|[6-9])")
 _WITHOUT_CACHE_POINTS = re.compile(r"claude-(?:[12v]|instant|3-(?!7|5-haiku))")
 
 _MEMBERS = {

@@ -24,7 +24,7 @@ from context_windows.exports import files
 from context_windows.models.names import plain_name
 from context_windows.replay import methods
 from context_windows.replay.picture import picture
-from context_windows.replay.prompt_caches import Input
+from context_windows.replay.prompt_caches import Input, cached_tokens_min
 from context_windows.replay.report import report, rows
 from context_windows.replay.scores import Conversation, Price, Score
 
@@ -99,6 +99,8 @@ def run(options: argparse.Namespace) -> None:
     title = f"{full.calls:,} calls of {options.model} in {count:,} conversation{'s' * (count > 1)}"
     tables = {at: rows(of_budget) for at, of_budget in scores.items()}
     print(title, report(tables), sep="\n\n")
+    least = cached_tokens_min(plain_name(options.model))
+    print(f"This model is taken to cache nothing below {least:,} tokens.")
     if methods.LANGCHAIN not in names:
         print("With langchain-core installed, its trim_messages is compared too.")
     try:
@@ -134,6 +136,8 @@ def _settings(
 def _price(model: str, given: Sequence[float] | None) -> Price:
     """With the higher prices of large requests. Raises `InvalidRequest`."""
     if given:
+        if not (given[0] > 0 and all(0 <= each < 1e6 for each in given)):
+            raise InvalidRequest("--prices takes dollars, as in --prices 3 0.3 3.75.")
         plain, read, write = (dollars / 1e6 for dollars in given)
         return lambda used: (
             plain * (used.total - used.read - used.written)

@@ -6,6 +6,7 @@
 The rules and their sources are those of `formats.cache_marks`. Nothing expires.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from itertools import accumulate
@@ -17,8 +18,7 @@ from context_windows import formats, tokens
 from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, count_marks, without_marks
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
-CACHED_TOKENS_MIN = 1_024
-"""No shorter beginning is cached. Some models need up to four times as many."""
+_LARGER_MINIMUMS = {r"claude-(opus-4-[56]|haiku-4-5)": 4_096, r"claude-3(-5)?-haiku": 2_048}
 
 OPENAI_MARKS_MAX, OPENAI_POSITIONS_MAX = 3, 80
 """The marks that GPT-5.6 writes besides its own at the end, and the positions that it compares."""
@@ -68,12 +68,18 @@ class BlockReader:
         return [*first, last._replace(is_marked=count_marks(message) > 0)]
 
 
+def cached_tokens_min(model: str) -> int:
+    """The model with this plain name caches no shorter beginning."""
+    larger = (count for name, count in _LARGER_MINIMUMS.items() if re.match(name, model))
+    return next(larger, 1_024)
+
+
 class PromptCache:
     """The cache for one conversation. `provider` is the result of `marking_provider`. Without one,
     any beginning of an earlier request is cached: that is the perfect cache."""
 
-    def __init__(self, provider: str) -> None:
-        self._provider = provider
+    def __init__(self, provider: str, model: str = "") -> None:
+        self._provider, self._tokens_min = provider, cached_tokens_min(model)
         self._written: dict[bytes, None] = {}
         """Digests of beginnings, the oldest first."""
 
@@ -92,7 +98,7 @@ class PromptCache:
         else:
             searched = [at for end in marks for at in searched[: end + 1][-LOOKBACK_BLOCKS:]]
         read = max((sizes[at] for at in searched if keys[at] in self._written), default=0)
-        marks = [at for at in marks if sizes[at] >= CACHED_TOKENS_MIN]
+        marks = [at for at in marks if sizes[at] >= self._tokens_min]
         for at in marks:
             self._written[keys[at]] = self._written.pop(keys[at], None)
         written = max(0, sizes[marks[-1]] - read) if marks else 0

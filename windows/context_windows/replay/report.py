@@ -64,7 +64,7 @@ def _table(budget: int, found: list[Row]) -> Iterator[str]:
     for row in found:
         score, bar = row.score, "█" * max(1, round(BAR_CHARS * row.ratio / longest))
         cached = percent(score.cached_tokens / max(1, score.tokens))
-        kept = percent(row.task), percent(row.identifiers)
+        kept = percent(row.task), percent(row.identifiers) if score.identifiers else "none used"
         bill = f"${score.bill:,.2f}", f"{row.ratio:.2f}"
         cells.append([row.name, *bill, bar, cached, f"{score.faulty:,}", *kept])
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
@@ -86,8 +86,9 @@ def _notes(found: list[Row]) -> Iterator[str]:
         "As cheap or cheaper": lambda row: -row.ratio,
         "As few faulty windows": lambda row: -row.score.faulty,
         "Keeps the task as often": lambda row: row.task,
-        "Keeps as many identifiers": lambda row: row.identifiers,
     }
+    if score.identifiers:
+        columns["Keeps as many identifiers"] = lambda row: row.identifiers
     for title, merit in columns.items():
         if equal := [row.name for row in baselines if merit(row) >= merit(ours)]:
             yield f"{title}: {'; '.join(equal)}."

@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -32,6 +33,10 @@ FOLLOW_UP_WORDS_MAX = 8
 
 OVER_BUDGET, SPLIT = "over the budget", "a call without its result, or the reverse"
 EMPTY, NO_SYSTEM = "no message", "no system prompt"
+
+_OUTPUT = re.compile(r"\s*(<(returncode|output|warning|tool_|function_)|observation:)", re.I)
+"""An agent without tool calls writes its commands as blocks of code, and gets their output as a
+user's message that begins so."""
 
 _WORD = re.compile(r"[\w./@-]*\w", re.ASCII)
 _IDENTIFIER = re.compile(r"\w[/_@]\w|\w\.[a-z]|[a-z][A-Z]|[A-Za-z]\d|\d[A-Z]|\d{5}|^[A-Z]{3}$")
@@ -75,8 +80,8 @@ class Conversation:
         """Add the windows of a method to its score, and yield after each. A `name` that no baseline
         has stands for the policy of the `settings`."""
         budget, method = self._method(name, settings)
-        provider = marking_provider(settings.format, plain_name(settings.model))
-        cache, perfect = PromptCache(provider), PromptCache("")
+        provider = marking_provider(settings.format, model := plain_name(settings.model))
+        cache, perfect = PromptCache(provider, model), PromptCache("", model)
         known: Settled | None = None
         for call in self._calls:
             window = method(call.history)
@@ -115,14 +120,17 @@ class Conversation:
         callers: dict[str, int] = {}
         pairs: list[tuple[int, int]] = []
         task = request = 0
+        outputs = {item.seq for item in self._whole if item.is_question() and _is_output(item)}
+        has_commands = bool(outputs)
         for at, item in enumerate(self._whole):
             parts = _parts(item) if not item.is_blank() else []
             if item.role == "assistant" and at and self._whole[at - 1].role != "assistant":
                 calls = [part for part in parts if part_kind(part) in (CALL, CALL_AND_RESULT)]
-                used = _words([part.get("input") for part in calls])
+                code = [part.get("text", "").split("```")[1::2] for part in parts if has_commands]
+                used = _words([code, *(part.get("input") for part in calls)])
                 needed = frozenset(filter(_IDENTIFIER.search, used & seen))
                 yield _Call(self._whole[:at], pairs[:], {task, request} - {0}, needed)
-            if parts and item.is_question():
+            if parts and item.is_question() and item.seq not in outputs:
                 request, said = item.seq, " ".join(_strings(_contents(parts))).split()
                 task = request if len(said) > FOLLOW_UP_WORDS_MAX or not task else task
             for _, part in item.active_parts():
@@ -174,6 +182,10 @@ def _visible(history: Sequence[Item]) -> Sequence[Item]:
 
 def _of_visible(method: methods.Method) -> methods.Method:
     return lambda history: method(_visible(history))
+
+
+def _is_output(item: Item) -> bool:
+    return any(map(_OUTPUT.match, islice(_strings(_contents(_parts(item))), 1)))
 
 
 def _seqs(window: Sequence[Item]) -> set[int]:
