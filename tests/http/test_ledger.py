@@ -64,24 +64,41 @@ async def test_each_call_counts_once_and_stays_after_an_erasure_and_a_kill(tmp_p
     assert len(before["days"]) == 30 and before["total"]["left_out_tokens"] == 5
 
 
-async def test_an_old_message_counts_on_its_day_and_a_window_saves_what_it_lacks(
+async def test_an_old_message_counts_on_its_day_and_a_revision_may_lower_a_count(
     tmp_path: Path,
 ) -> None:
     async with node_api(tmp_path) as api:
         first = (await usage(api, "days=3"))["days"][0]["name"]
         await answer(api, "old", inserted_at=f"{first}T23:59:59Z")
-        await api.call("PUT", "/v1/contexts/c", {"token_budget": 300})
-        long = [text("Long.", token_count=100)] * 10
-        await api.call("POST", "/v1/contexts/c/messages", {"messages": long})
-        window = (await api.get("/v1/contexts/c/context")).json["used_tokens"]
-        await api.call("POST", "/v1/contexts/c/messages", {"message": text("So.", usage=USED)})
+        for count in (500, 100, 400):
+            await answer(api, "c", {"input_tokens": count}, id="m", open=True)
 
         days = (await usage(api, "days=3"))["days"]
-        assert [(day["calls"], day["left_out_tokens"]) for day in days] == [
-            *((1, 0), (0, 0)),
-            (1, 1000 - window),
-        ]
+        assert [figures(day)[:2] for day in days] == [(1, 1000), (0, 0), (1, 400)]
         assert (await usage(api, "days=2"))["total"]["calls"] == 1
+
+
+@pytest.mark.parametrize(
+    ("budget", "cleared", "billed", "saved"),
+    [
+        (300, 0, 90, 900),  # The window has 100 tokens.
+        (300, 0, 1_000, 0),  # The app has sent its whole history.
+        (300, 5, 100, 400),
+        (5_000, 0, 900, 0),
+        (5_000, 0, 300, 700),  # It has read the window for a smaller budget.
+    ],
+)
+async def test_a_call_saves_what_it_lacks_of_the_visible_history(
+    tmp_path: Path, budget: int, cleared: int, billed: int, saved: int
+) -> None:
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", "/v1/contexts/c", {"token_budget": budget})
+        long = [text("Long.", token_count=100)] * 10
+        await api.call("POST", "/v1/contexts/c/messages", {"messages": long})
+        await api.call("PUT", "/v1/contexts/c/cleared", {"through": cleared})
+        await answer(api, "c", {"input_tokens": billed})
+
+        assert (await usage(api))["total"]["left_out_tokens"] == saved
 
 
 @pytest.mark.slow

@@ -20,13 +20,14 @@ def count_charge(charge: Charge) -> None:
     usage, labels = charge.usage, (charge.usage.model, charge.payer.key_id, charge.purpose)
     if labels not in _COUNTS and len(_COUNTS) >= SERIES_MAX:
         labels = OTHER_MODELS, OTHER_MODELS, charge.purpose
-    _COUNTS.setdefault(labels, Counter()).update(
+    added = Counter(
         calls=charge.calls,
         input=usage.input_tokens,
         cached=usage.cache_read_tokens,
         output=usage.output_tokens,
         left_out=charge.left_out_tokens,
     )
+    _COUNTS.setdefault(labels, Counter()).update(+added)  # A metric of this kind must never fall.
 
 
 def usage_metrics() -> Iterator[Metric]:

@@ -49,6 +49,8 @@ async def add_usage(call: Call, body: CallUsageBody, key: str | None) -> None:
     usage = parse_usage(body.usage, {"model": body.model or UNKNOWN_MODEL}, "body")
     if usage is None:
         raise InvalidRequest("usage needs the tokens that the provider counted.", field="usage")
+    if usage.cache_read_tokens + usage.cache_write_tokens > usage.input_tokens:
+        raise InvalidRequest("usage.input_tokens must include the cached tokens.", field="usage")
     payer = Payer(call.identity.prefix, call.identity.key_id)
     await call.service.ledger.charge(Charge(0, payer, usage, body.left_out_tokens), key)
 
@@ -59,5 +61,7 @@ def _largest(sums: Sums) -> Iterator[tuple[str, list[int]]]:
 
 
 def _row(name: str, counts: Sequence[int] | None) -> UsageRow:
-    calls, input, output, read, written, reasoning, left_out = counts or [0] * 7
+    calls, input, output, read, written, reasoning, left_out = [
+        max(0, n) for n in counts or [0] * 7
+    ]
     return UsageRow(input, output, read, written, reasoning, name, calls, left_out)

@@ -30,6 +30,7 @@ from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.state.apply.withdrawals import check_not_withdrawn
+from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
 from context_node.state.shard.context import (
@@ -38,10 +39,11 @@ from context_node.state.shard.context import (
     ContextMeta,
     IdRow,
     Preview,
+    extra_tokens,
     rowid,
 )
 from context_node.state.shard.hiding import Hiding
-from context_node.state.shard.ledger import Charge, growth
+from context_node.state.shard.ledger import Charge, difference
 from context_node.state.shard.message_ids import (
     find_revision,
     first_result,
@@ -442,15 +444,27 @@ def _charge(
     former: Former | None,
 ) -> None:
     """Add the usage of a message to the ledger, before the message joins the window."""
-    usage, meta = message.usage, context.meta
+    usage = message.usage
     assert usage is not None
     at_ms = min(message.at_ms or state.clock_ms, state.clock_ms)
     if former is None or former.opened.usage is None:
-        written = meta.history.tokens - (former.row.estimate if former else 0)
-        left_out = written - context.window.tokens if meta.window.trimmed_for else 0
-        state.changes.add_charge(Charge(at_ms, payer, usage, min(max(0, left_out), COUNT_MAX)))
-    elif any((added := growth(former.opened.usage, usage)).counts):
+        left_out = _left_out(context, usage.input_tokens, former.row.estimate if former else 0)
+        state.changes.add_charge(Charge(at_ms, payer, usage, left_out))
+    elif any((added := difference(former.opened.usage, usage)).counts):
         state.changes.add_charge(Charge(at_ms, payer, added, calls=0))
+
+
+def _left_out(context: Context, billed: int, own: int) -> int:
+    """By how much a call was shorter than the visible history. The answer has `own` tokens there
+    already. Hidden messages and other branches count as messages of the average size."""
+    meta, preamble = context.meta, extra_tokens(context.meta)
+    window = whole = context.window.tokens - own
+    if meta.window.trimmed_for:
+        visible = count_in(meta.visible().ranges)
+        whole = max(window, (meta.history.tokens - own) * visible // max(1, meta.last_seq))
+    # The app may have sent its whole history, or have read the window for a smaller budget.
+    is_window = not billed or window <= 2 * (billed - preamble) <= 2 * window
+    return min(max(0, whole - (window if is_window else billed - preamble)), COUNT_MAX, whole)
 
 
 def _note_provider_summary(context: Context, item: Item) -> None:

@@ -41,10 +41,10 @@ class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
     key: str | None = None
 
 
-def growth(before: TokenUsage, after: TokenUsage) -> TokenUsage:
-    """By how much each count has risen."""
+def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
+    """By how much each count has risen; negative if it has fallen."""
     pairs = zip(before.counts, after.counts, strict=True)
-    return TokenUsage(after.model, *[max(0, new - old) for old, new in pairs])
+    return TokenUsage(after.model, *[new - old for old, new in pairs])
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
