@@ -151,7 +151,7 @@ async def test_the_files_of_every_sdk_are_counted_and_sent_as_if_they_were_inlin
                     for one, again in zip(stored, formats.read(sent, format), strict=True)
                 ]
                 expected = formats.write_window(given, target, measure=measure)
-                window = await read(api, f"{chat}/context?format={target}")
+                window = await read(api, f"{chat}/context?format={target}&cache_marks=false")
                 assert window.items() >= expected.body.items(), (name, target)
                 assert window["omitted"] == expected.omitted, (name, target)
 

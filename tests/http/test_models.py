@@ -45,8 +45,8 @@ async def appended(api: Api, query: str = "") -> dict[str, Any]:
         ("gemini-3-pro", "gemma3", 1_048_576 - 65_536),
         ("mistral-large-latest", "mistral", 1_048_576 - 262_144),
         ("deepseek-chat", "deepseek", 131_072 - 8_192),
-        ("qwen3-max", "qwen", 258_048 - 64_512),
-        ("qwen3.7-plus", "qwen3.5", 991_808 - 65_536),
+        ("qwen3-max", "qwen", 32_000 - 640),  # The price rises there.
+        ("qwen3.7-plus", "qwen3.5", 256_000 - 5_120),
         ("my-own-model", "other-estimate", 8_192),
     ],
 )
