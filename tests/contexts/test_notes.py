@@ -3,6 +3,7 @@ the promises of the list in random lives."""
 
 import json
 from collections import Counter
+from random import Random
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ from formats.replays.chat import Chat, Policy
 from support.contexts.window_messages import RULES
 from support.contexts.window_rules import check_window
 from support.disks.switched_shard import switch
+from support.media import png
 
 ALLERGY = "I am not allergic to nuts, but my son is."
 SEMANTIC = Policy("semantic")
@@ -189,3 +191,38 @@ def test_w9_a_branch_has_only_its_own_notes() -> None:
     switch(chat, 1)
     text = notes(small_talk(chat).window())
     assert ALLERGY in text and "Ana" not in text
+
+
+def test_each_text_of_a_message_gives_notes_also_behind_a_photo() -> None:
+    chat, url = Chat(2_000, SEMANTIC), f"data:image/png;base64,{png(30, 20)}"
+    texts = [{"type": "text", "text": text} for text in (ALLERGY, "My sister lives in Lisbon.")]
+    chat.say(
+        {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}, *texts]}
+    )
+    kept = notes(small_talk(chat, 200).window())
+    assert all(part["text"] in kept for part in texts)
+
+
+FACTS = [
+    ("I take warfarin every morning.", "I do not take warfarin any more."),
+    ("I work at Halvorsen Shipping.", "I have quit my job at Halvorsen."),
+    ("My dog Bruno sleeps beside me.", "Bruno isn't with me now."),
+    ("Ich nehme täglich Metformin.", "Ich nehme kein Metformin mehr."),
+    ("Я принимаю инсулин каждый день.", "Я больше не принимаю инсулин."),
+]
+
+
+def test_a_retraction_stays_whenever_its_fact_does() -> None:
+    facts, retractions = zip(*FACTS, strict=True)
+    more = [f"I do like to take item{n} with me any more." for n in range(100, 112)]
+    kept = notes(told(*facts, *more, *retractions).window())
+    assert any(fact in kept for fact in facts)
+    assert all(retraction in kept for fact, retraction in FACTS if fact in kept)
+
+
+def test_thai_facts_outlast_questions_without_a_question_mark() -> None:
+    letters = Random(0)
+    words = ["".join(letters.choices("กขคงจชดตทนบปพมยรลวสอาเ", k=6)) for _ in range(70)]
+    facts = [f"ฉันชอบ{word}มาก" for word in words[:10]]
+    chat = told(*(f"{word}ดีไหม" for word in words[10:]), *facts)
+    assert all(fact in notes(chat.window()) for fact in facts)

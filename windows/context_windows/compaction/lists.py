@@ -6,7 +6,7 @@ for a window of any size. docs/design/windows.md has the reasons.
 """
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
 from operator import attrgetter
@@ -31,7 +31,15 @@ from context_windows.window.lists import (
     list_tokens,
     token_bound,
 )
-from context_windows.window.notes import ROLES, find_sentences, note_weight, words_in
+from context_windows.window.notes import (
+    ROLES,
+    USER_WEIGHT,
+    WORD_BYTES,
+    find_sentences,
+    may_retract,
+    note_weight,
+    words_in,
+)
 from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_item
 from context_windows.window.units import Analysis
@@ -52,6 +60,8 @@ LARGE_PARTS_MAX = 4
 """Number of parts that are searched in a message that is larger than that."""
 NEW_NOTES_MAX = 2_000
 """Number of sentences at which one compaction searches no more parts."""
+RARE_MAX, COMPARED_NOTES_MAX = 4, 64
+"""A word is rare if at most so many notes have it. Of a common one only the newest count."""
 COMPARED_BYTES_MAX = 65_536
 """Size of the newest items whose values need not be shown."""
 
@@ -194,6 +204,27 @@ def _new_notes(old: Sequence[ListEntry], gone: Sequence[MessageItem]) -> list[Li
                 costs = LINE_TOKENS[item.role], counted or _bound(item, text)
                 new.append(ListEntry(item.seq, item.role, text, *costs, weight, is_note=True))
         earlier.update(words_in(sentences))
+    return _with_retractions(old, new)
+
+
+def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[ListEntry]:
+    """A user's denial has few new words, but must stay as long as what it denies. So it weighs more
+    than the earlier notes that have a third of its words, among them a rare one."""
+    denials = [at for at, each in enumerate(new) if each.key == "user" and may_retract(each.value)]
+    notes = [*old, *new] if denials else []
+    users: defaultdict[bytes, list[int]] = defaultdict(list)
+    for position, note in enumerate(notes):
+        for word in words_in([note.value] if note.key == "user" else []):
+            if len(word) >= WORD_BYTES:
+                users[word].append(position)
+    for at in denials:
+        own, words = len(old) + at, [*filter(users.__contains__, words_in([new[at].value]))]
+        shared = Counter(each for word in words for each in users[word][-COMPARED_NOTES_MAX:])
+        rare = {each for word in words if len(users[word]) <= RARE_MAX for each in users[word]}
+        denied = [each for each in rare if each < own and 3 * shared[each] >= len(words)]
+        most = max([notes[each].weight for each in denied], default=0)
+        if (weight := most + (most - USER_WEIGHT) // 4 + 1) > new[at].weight:
+            notes[own] = new[at] = replace(new[at], weight=weight)
     return new
 
 

@@ -52,6 +52,17 @@ _BREAK = re.compile(
 """Between two sentences. In doubt they stay together, as behind `1.`, `e.g.`, `Prof.` or a line
 without a full stop: half a sentence may say the opposite."""
 _QUESTION_MARKS = "?", "\uff1f", "\u061f"
+_THAI_QUESTION = re.compile(
+    r"(?:ไหม|มั้ย|หรือ(?:เปล่า|ไม่|ยัง)?|เหรอ|อะไร|ไหน|ไง|ใคร|บ้าง|เท่าไ(?:หร่|ร)|เมื่อไ(?:หร่|ร))"
+    r"(?:ดี)?\ ?(?:ครับ|คะ|ค่ะ|นะ|จ๊ะ)*$|ทำไม|อย่างไร|กี่"
+)
+"""Thai has no question mark, but these words."""
+_NEGATION = re.compile(
+    r"(?<![^\ \n(])(?:[Nn](?:o|ot|ever|icht|ie|iet|ão|on|unca|e)|[Kk]ein\w*|[Нн]е"
+    r"|stopped|quit|off|sold|left|moved|broke|ended|divorced|cancell?ed|gave)"
+    r"(?![^\ \n,.!])|n['\u2019]t|\ n['\u2019]|不|没|ない|ません|ไม่|않|नहीं",
+    re.ASCII,
+)
 _FENCE = re.compile("```|~~~")
 _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
 """A tag, or a special token of a chat template."""
@@ -89,9 +100,18 @@ def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) 
         WORD_WEIGHT * min(len(word), WORD_BYTES) // (WORD_BYTES * (1 + earlier[word]))
         for word in words_in([sentence])
     )
-    if sentence.endswith(_QUESTION_MARKS):
+    if _is_question(sentence):
         novelty //= QUESTION_DIVISOR
     return novelty // (tokens + SENTENCE_TOKENS) + USER_WEIGHT * (role == "user")
+
+
+def may_retract(sentence: str) -> bool:
+    """Whether it denies something in one of a dozen languages, or ends it in English."""
+    return bool(_NEGATION.search(sentence)) and not _is_question(sentence)
+
+
+def _is_question(sentence: str) -> bool:
+    return sentence.endswith(_QUESTION_MARKS) or bool(_THAI_QUESTION.search(sentence))
 
 
 def _may_be_note(sentence: str) -> bool:
