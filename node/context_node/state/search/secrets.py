@@ -1,0 +1,105 @@
+"""Finds the keys, tokens and passwords in a text, so that they stay out of other conversations.
+
+    masked("My password is hunter2.")    # "My password is [secret]."
+
+It finds what has the shape of a key, and what stands near a word for "password". Scanners of source
+code do not fit: detect-secrets 1.5.0 needs an assignment with quotes, and knows no sentence.
+"""
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+MASK: Final = "[secret]"
+
+SECRETS_MAX: Final = 64
+"""A text with more is masked whole."""
+
+NEAR_CHARS: Final = 80
+"""How far a password may be from its label."""
+
+_PASSWORD: Final = re.compile(
+    r"pass ?(?:word(?!less)s?|phrase|code)|passwd|(?<![a-z])pwd?(?![a-z])|(?:pass|kenn)wort"
+    r"|contraseña|mot de passe|\bsenha|wachtwoord|lösenord|hasło|şifre\w{0,3}|парол[ья]|密码|密碼"
+    r"|パスワード|비밀번호|รหัสผ่าน|पासवर्ड|كلمة (?:المرور|السر)|(?:seed|recovery) phrase",
+    re.IGNORECASE,
+)
+_CLAUSE: Final = r"([^\n\u3002<]{1,200}?)(?=[.!?,;]?\s*$|[.!?,;]\s|[\u3002\n<])"
+_ASSIGNED: Final = re.compile(
+    r"(?: (?:for|of|on|at|to|für|de|du|от)(?: [^\s:=]+){1,4}?)?"
+    r"(?:\W{0,2}?[:=>\uff1a是は는]|\S{0,8}? ?คือ| (?:is|was|ist|lautet|es|est|é|är|-|—)[ :]"
+    r"|(?<=[^\0-\xff]) (?=\S+(?: है)?\W*$)| to (?=\S+\W*$))\s*+(?:now )?" + _CLAUSE,
+    re.IGNORECASE,
+)
+"""What follows a word for "password", up to the end of its clause."""
+_NAMED_AFTER: Final = re.compile(r"(\w+) is (?:my|our|the)(?: \w+)? $")
+_QUOTED: Final = re.compile(r"""(?<!\w)["'`“„«]([^\n"'`”“»]{4,80})["'`”“»](?!\w)""")
+_WORD: Final = re.compile(r"""[^\s"'`(),;:=\u0e00-\U0010ffff]{4,}""")
+_ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
+"""A word with this is hardly one of a language."""
+
+_SHAPED: Final = re.compile(
+    r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----([^-]{20,})"
+    r"|(?:://|-u )[^\s:/@]{1,80}:([^\s@/]{3,200})(?=@|\s|$)(?<!:\d\d\d\d)(?<!:\d{5})"
+    r"|Authorization: \w+ (\S{8,})"
+    r"|(?i:(?:[_ -]key|secret|token|_pass|\bpin|wi-?fi code)\w{0,20}(?: number| code)?"
+    r"""(?:["']? ?[:=] ?| is )["']?)((?=\S*(?:\d|[a-z][A-Z]))[^\s"',;]{4,200})"""
+)
+_RUN: Final = re.compile(r"(?<![\w+-])[\w+-]{16,}+", re.ASCII)
+_ISSUED: Final = re.compile(
+    r"sk[-_]|A[KS]IA|gh[pousr]_|github_pat_|xox[a-z]-|AIza|glpat-|hf_|cs_|eyJ"
+)
+"""The beginnings of the keys of some well-known issuers."""
+_RANDOM_CHARS_MIN, _CHANGES_MIN = 20, 5
+
+
+def secrets_in(text: str) -> set[str]:
+    """The pieces of a text that look like secrets. It stops above `SECRETS_MAX`."""
+    found = set[str]()
+    for secret in _candidates(text):
+        if len(secret := secret.strip(" .\n")) >= 3:
+            found.add(secret)
+        if len(found) > SECRETS_MAX:
+            break
+    return found
+
+
+def masked(text: str, known: Collection[str] = ()) -> str:
+    """The text with `MASK` in place of its own secrets and of `known` ones."""
+    if len(own := secrets_in(text)) > SECRETS_MAX:
+        return MASK
+    for secret in sorted({*own, *known}, key=lambda each: (-len(each), each)):
+        text = text.replace(secret, MASK)
+    return text
+
+
+def all_masked(texts: Sequence[str]) -> list[str]:
+    """Neighbouring texts of a conversation without the secrets of any of them. One may ask for a
+    password, the next give it, and a third repeat it."""
+    seams = [f"{one[-NEAR_CHARS:]} {other[:NEAR_CHARS]}" for one, other in pairwise(texts)]
+    asked = [seam for seam, one in zip(seams, texts, strict=False) if one.endswith(("?", ":"))]
+    secrets = sorted({each for text in (*texts, *asked) for each in secrets_in(text)})
+    return [masked(text, secrets[:SECRETS_MAX]) if secrets else text for text in texts]
+
+
+def _candidates(text: str) -> Iterator[str]:
+    yield from ("".join(shaped.groups("")) for shaped in _SHAPED.finditer(text))
+    yield from (run[0] for run in _RUN.finditer(text) if _is_key(run[0]))
+    for label in _PASSWORD.finditer(text):
+        if value := _ASSIGNED.match(text, label.end()):
+            yield value[1]
+        before = text[max(0, label.start() - NEAR_CHARS) : label.start()]
+        yield from (word for word in _NAMED_AFTER.findall(before) if len(word) > 5)
+        for near in before, text[label.end() : label.end() + NEAR_CHARS]:
+            yield from _QUOTED.findall(near)
+            yield from (word for word in _WORD.findall(near) if _ODD.search(word))
+
+
+def _is_key(run: str) -> bool:
+    """A key changes often between letters and digits, which a name in code does not."""
+    if _ISSUED.match(run):
+        return not run.islower() or any(map(str.isdigit, run))
+    piece = max(re.split("[_-]", run[:200]), key=len)
+    changes = sum([one.isdigit() != other.isdigit() for one, other in pairwise(piece)])
+    return len(piece) >= _RANDOM_CHARS_MIN and changes >= _CHANGES_MIN
