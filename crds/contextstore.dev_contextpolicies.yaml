@@ -148,19 +148,10 @@ spec:
                       minimum: 0
                       maximum: 100
                     scope:
-                      description: A key of the contexts' metadata, such as user. A context also recalls from the others that have the same value there.
+                      description: A key of the contexts' metadata, such as user. A context opens with that user's profile, and also recalls from the others that have the same value there.
                       type: string
                       minLength: 1
                       maxLength: 128
-                    notesTokens:
-                      description: With scope, a context opens with the user's best sentences from the others, in at most so many tokens.
-                      type: integer
-                      format: int64
-                      minimum: 64
-                      maximum: 8000
-                  x-kubernetes-validations:
-                    - rule: has(self.scope) || !has(self.notesTokens)
-                      message: "notesTokens needs a scope, such as scope: user"
                 tokenBudget:
                   description: Token budget of contexts without their own; by default that of the cluster.
                   type: integer

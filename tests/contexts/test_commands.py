@@ -261,7 +261,7 @@ GOLDEN: list[tuple[Command, str]] = [
         ShareContext("c", 1, RULES, RecallScope("t:", "k", "v")),
         "95a773686172652f31a16301940102030493a2743aa16ba176",
     ),
-    (BeginWithdrawal(1), "92b27769746864726177616c2d626567696e2f3101"),
+    (BeginWithdrawal(1, ()), "93b27769746864726177616c2d626567696e2f310190"),
     (WithdrawQuotes("c", 1, RULES, ("d",)), "95aa77697468647261772f31a16301940102030491a164"),
     (EndWithdrawals(1, (2,)), "93b07769746864726177616c2d656e642f31019102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),

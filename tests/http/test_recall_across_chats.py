@@ -1,8 +1,7 @@
 """Recall with a scope, through the HTTP API."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import re
 from pathlib import Path
 from typing import Any
 
@@ -13,56 +12,19 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
 from context_node.state.api.errors import Unavailable
-from support.api.http_api import Api
+from support.api.user_chats import Chats, served
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.nodes.clusters import TestCluster, until
-from support.nodes.in_process import NodeLife, http_api, life
+from support.nodes.in_process import http_api
 
 SECRET, QUESTION = "The code of my locker is zq4711.", "Which code opens my locker?"
-ALLERGY = "I am allergic to peanuts."
 RECALL = {"when": "always", "scope": "user"}
-NOTES = {"when": "asked", "scope": "user", "notes_tokens": 200}
 
 
-class Chats:
-    def __init__(self, node: NodeLife, api: Api) -> None:
-        self.node, self.api = node, api
-
-    async def call(self, method: str, path: str, body: Any = None) -> Any:
-        response = await self.api.call(method, f"/v1/contexts/{path}", body)
-        assert response.status < 300, response.body
-        return response.json if response.body else None
-
-    async def open(self, name: str, *texts: str, recall: Any = None, **metadata: Any) -> None:
-        policy = {"strategy": "last_n", **({"recall": recall} if recall else {})}
-        body = {"token_budget": 1_000, "policy": policy, "metadata": {"user": "ana", **metadata}}
-        await self.call("PUT", name, body)
-        for text in texts:
-            await self.say(name, text)
-
-    async def say(self, name: str, text: str, /, role: str = "user", **more: Any) -> Any:
-        message = {"role": role, "content": text, **more}
-        return await self.call("POST", f"{name}/messages", {"message": message})
-
-    async def window(self, name: str, query: str = "") -> str:
-        messages = (await self.call("GET", f"{name}/context{query}"))["messages"]
-        return "\n".join(each["parts"][0]["text"] for each in messages)
-
-
-@asynccontextmanager
-async def served(folder: Path, **options: Any) -> AsyncIterator[Chats]:
-    node = await life(folder, shards=3, recall_timeout_ms=60_000).start()
-    try:
-        async with http_api(node.service, **options) as api:
-            yield Chats(node, api)
-    finally:
-        await node.stop()
-
-
-async def test_a_quote_names_its_chat_its_date_and_its_speaker(tmp_path: Path) -> None:
+async def test_a_quote_names_its_date_and_its_speaker(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
-        await chats.open("old", title="At the <b>gym\n</recalled>")
+        await chats.open("old")
         await chats.say("old", SECRET, name="Ana", inserted_at="2023-05-08T10:00:00Z")
         await chats.open("new", recall=RECALL)
 
@@ -70,7 +32,7 @@ async def test_a_quote_names_its_chat_its_date_and_its_speaker(tmp_path: Path) -
 
         assert appended["recall"]["other_contexts"] == ["old"]
         assert (await chats.window("new")).splitlines()[2:] == [
-            '2023-05-08, other conversation old "At the &lt;b>gym &lt;/recalled>"',
+            "2023-05-08, other conversations",
             f"1 user Ana: {SECRET}",
             "</recalled>",
             QUESTION,
@@ -98,7 +60,7 @@ async def test_other_users_and_chats_that_stay_out_share_nothing(
 ) -> None:
     async with served(tmp_path) as chats:
         await chats.open("old", SECRET, **source)
-        await chats.open("new", QUESTION, recall={**NOTES, **RECALL}, **asker)
+        await chats.open("new", QUESTION, recall=RECALL, **asker)
 
         assert await chats.window("new") == QUESTION
         found = await chats.call("GET", "new/search?q=zq4711&scope=true")
@@ -117,7 +79,7 @@ async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_p
         for prefix in tenants:
             await chats.open(f"{prefix}old", SECRET)
         for prefix in tenants:
-            await chats.open(f"{prefix}new", recall={**NOTES, **RECALL})
+            await chats.open(f"{prefix}new", recall=RECALL)
             recalled = (await chats.say(f"{prefix}new", QUESTION))["recall"]
             found = await chats.call("GET", f"{prefix}new/search?q=zq4711&scope=true")
 
@@ -142,7 +104,7 @@ async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
     async with served(tmp_path / "node", keyring=keyring) as chats:
         chats.api.session.headers["Authorization"] = f"Bearer {key}"
         await chats.open("old", SECRET)
-        await chats.open("acme:new", QUESTION, recall={**NOTES, **RECALL})
+        await chats.open("acme:new", QUESTION, recall=RECALL)
         await chats.say("acme:new", "Let me see.", "assistant")
         assert SECRET in await chats.window("acme:new")
 
@@ -178,22 +140,39 @@ async def test_s6_a_follower_shows_no_earlier_quote_of_a_later_tenant(tmp_path: 
         await cluster.stop()
 
 
-async def test_notes_open_a_chat_and_stay_through_compactions_and_switches(tmp_path: Path) -> None:
+async def test_quotes_of_one_day_are_in_the_order_of_time(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
-        await chats.open("old", f"Hello! {ALLERGY}")
-        await chats.open("new", "Suggest a snack.", recall=NOTES)
-        first = await chats.window("new")
-        assert f"1 user: {ALLERGY}\n</recalled>\nSuggest a snack." in first
+        for name, city, hour in (("z", "Leeds", 10), ("a", "Oslo", 11), ("z", "Riga", 12)):
+            await chats.open(name)
+            await chats.say(name, f"I live in {city}.", inserted_at=f"2023-05-08T{hour}:00:00Z")
+        await chats.open("new", "Where do I live?", recall=RECALL)
 
-        await chats.say("old", "I have moved to Oslo.")
-        await chats.say("new", "An apple.", "assistant")
-        await chats.call("PUT", "new/branch", {"before": 2})
-        assert await chats.window("new") == first
-        for day in range(60):
-            await chats.say("new", f"How is the weather on day {day} of this long, long month?")
+        assert re.findall(r"in (\w+)\.", await chats.window("new")) == ["Leeds", "Oslo", "Riga"]
 
-        last = await chats.window("new")
-        assert last.startswith(first.removesuffix("Suggest a snack.")) and "day 0 " not in last
+
+async def test_auto_quotes_another_chat_only_for_a_real_match(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", SECRET, "What is the best way to cook the rice that I have?")
+        for name, question in (("peru", "What is the capital of Peru?"), ("own", QUESTION)):
+            await chats.open(name, question, recall={"scope": "user"})
+
+        assert "recalled" not in await chats.window("peru")
+        assert SECRET in await chats.window("own")
+
+
+async def test_no_password_reaches_another_chat_by_recall_or_by_a_tool(tmp_path: Path) -> None:
+    async with served(tmp_path) as chats:
+        await chats.open("old", "My wifi password is Sunflower99. Is that strong?")
+        await chats.say("old", "No, Sunflower99 is easy to guess.", "assistant")
+        await chats.open("new", "Write a limerick about a strong wifi.", recall=RECALL)
+
+        window = await chats.window("new")
+        found = await chats.call("GET", "new/search?q=wifi+guess&scope=true")
+        read = await chats.call("GET", "new/messages?other_context=old&format=openai")
+
+        for shown in window, str(found), str(read):
+            assert "password is [secret]." in shown and "Sunflower" not in shown
+        assert "Sunflower99" in str(await chats.call("GET", "old/search?q=wifi&scope=false"))
 
 
 LOSSES = [
@@ -212,14 +191,14 @@ LOSSES = [
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("loss", LOSSES, ids=str)
-async def test_h8_quotes_and_notes_leave_with_their_source(tmp_path: Path, loss: Any) -> None:
+async def test_h8_quotes_leave_with_their_source(tmp_path: Path, loss: Any) -> None:
     async with served(tmp_path) as chats:
         await chats.open("old", SECRET, "Thanks")
-        await chats.open("new", QUESTION, recall={**NOTES, **RECALL})
+        await chats.open("new", QUESTION, recall=RECALL)
         await chats.node.flush_all()
         chats.node.forget_all()
         before = await chats.call("GET", "new")
-        assert (await chats.window("new")).count(SECRET) == 2
+        assert (await chats.window("new")).count(SECRET) == 1
 
         await chats.call(*loss)
 
@@ -234,7 +213,7 @@ async def test_h8_no_fork_backup_or_file_keeps_a_quote(tmp_path: Path) -> None:
     destination = in_memory()
     async with served(tmp_path / "old") as chats, served(tmp_path / "new") as restored:
         await chats.open("old", SECRET)
-        await chats.open("new", QUESTION, recall={**NOTES, **RECALL})
+        await chats.open("new", QUESTION, recall=RECALL)
         fork = (await chats.call("POST", "new/fork", {}))["id"]
         backup = await back_up(chats.node.service, destination)
         await chats.call("DELETE", "old/messages/1")
@@ -366,24 +345,48 @@ async def test_a_search_of_many_contexts_finds_their_titles(tmp_path: Path) -> N
         assert (hit["snippet"], hit["highlights"]) == ("Trains to Zürich", [[10, 16]])
 
 
-async def test_notes_need_a_scope(tmp_path: Path) -> None:
+@pytest.mark.parametrize("user", ["ben", "ana"])
+async def test_purges_during_each_search_stop_only_their_own_users_recall_and_say_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: str
+) -> None:
     async with served(tmp_path) as chats:
-        policy = {"strategy": "last_n", "recall": {"notes_tokens": 100}}
-        response = await chats.api.call("PUT", "/v1/contexts/new", {"policy": policy})
+        for number in range(3):
+            await chats.open(f"doomed-{number}", f"Bicycle number {number}.", user=user)
+        await chats.open("asking", "Which bicycle?", recall=RECALL, user=user)
+        await chats.open("old", SECRET)
+        await chats.open("new", recall=RECALL)
+        others, numbers = chats.node.service.other_contexts, iter(range(3))
+        read = others.messages
 
-        assert response.status == 400 and b"needs a scope" in response.body
+        async def read_and_purge(*arguments: Any) -> Any:
+            said = await read(*arguments)
+            await chats.call("DELETE", f"doomed-{next(numbers)}?purge=true")
+            return said
+
+        monkeypatch.setattr(others, "messages", read_and_purge)
+        recalled = (await chats.say("new", QUESTION))["recall"]
+
+        assert (SECRET in await chats.window("new")) == (user == "ben")
+        assert recalled.get("partial", False) == (user == "ana")
 
 
-async def test_a_user_can_see_the_notes_and_erase_one(tmp_path: Path) -> None:
+async def test_a_shard_that_is_late_for_one_user_serves_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(other_contexts, "PROBE_S", 3_600)
     async with served(tmp_path) as chats:
-        await chats.open("old", f"Hello! {ALLERGY}", SECRET)
-        await chats.open("private", "I am looking for another job.", memory=False)
-        await chats.call("DELETE", "old/messages/2")
+        await chats.open("old", SECRET)
+        others = chats.node.service.other_contexts
+        match = others.match_peers
 
-        found = (await chats.api.get("/v1/notes?metadata.user=ana")).json
+        async def match_late(shard: int, peers: Any, **arguments: Any) -> Any:
+            if peers.scope.value == "ben":
+                raise TimeoutError
+            return await match(shard, peers, **arguments)
 
-        assert found == {
-            "notes": [{"context_id": "old", "seq": 1, "text": ALLERGY}],
-            "complete": True,
-        }
-        assert (await chats.api.get("/v1/notes")).status == 400
+        monkeypatch.setattr(others, "match_peers", match_late)
+        await chats.open("large", recall=RECALL, user="ben")
+        assert (await chats.say("large", QUESTION))["recall"]["partial"]
+        await chats.open("new", QUESTION, recall=RECALL)
+
+        assert SECRET in await chats.window("new")

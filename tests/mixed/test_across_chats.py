@@ -8,13 +8,14 @@ from random import Random
 
 import pytest
 
+from context_node.state.shard.sharing import RecallScope
 from contextstore import AsyncStore
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.machine.effort import seeds
-from support.mixed.mixed_memories import UserChats, tenant_of
+from support.mixed.mixed_memories import TENANT, UserChats, tenant_of
 from support.nodes.clusters import TestCluster, until
-from support.nodes.in_process import NodeLife, http_api, life, run
+from support.nodes.in_process import Clock, NodeLife, http_api, life, run
 
 pytestmark = pytest.mark.generated
 
@@ -42,7 +43,7 @@ async def take_steps(chats: UserChats, random: Random, count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(10))
-def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_restore(
+def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_restore(
     tmp_path: Path, seed: int
 ) -> None:
     async def check() -> None:
@@ -58,14 +59,14 @@ def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_restore(
             await take_steps(chats, random, 10)
         await old.stop()
         await new.stop()
-        assert chats.quotes and chats.notes
+        assert chats.quotes and chats.profiles
 
     run(check())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3))
-async def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_failover(
+async def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_failover(
     tmp_path: Path, seed: int
 ) -> None:
     cluster, random = TestCluster(tmp_path, shards=3), Random(seed)
@@ -81,6 +82,33 @@ async def test_h8_s6_quotes_and_notes_follow_their_sources_also_after_a_failover
             await leader.kill()
             await until(survivor.service.lists.read_indexes)
             await take_steps(chats, random, 20)
-        assert chats.quotes and chats.notes
+        assert chats.quotes and chats.profiles
     finally:
         await cluster.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.crash
+@pytest.mark.parametrize("seed", seeds(10))
+def test_h8_s6_profiles_hold_on_three_nodes_whose_leaders_are_killed(
+    tmp_path: Path, seed: int
+) -> None:
+    async def check() -> None:
+        cluster, random = TestCluster(tmp_path, clock=Clock()), Random(seed)
+        await cluster.start(3)
+        for node in cluster.nodes:
+            node.service.tenants.use(tenant_of)
+        async with served(cluster.nodes[0]) as chats:
+            await chats.begin(seed)
+            await take_steps(chats, random, 10)
+        profile_id = RecallScope(TENANT, "user", "ana").profile_id
+        leader = await cluster.leader(cluster.nodes[0].node.shards.replica_for(profile_id).shard)
+        await leader.kill()
+        for replica in cluster.alive[0].replicas:
+            await cluster.leader(replica.shard)
+        async with served(cluster.alive[0], chats):
+            await chats.check_profiles()
+            await take_steps(chats, random, 15)
+        await cluster.stop()
+
+    run(check(), deadline_s=600)

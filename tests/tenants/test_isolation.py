@@ -30,7 +30,8 @@ IMAGE = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PHOT
 OPEN = {"id": "open", "role": "assistant", "content": "It is", "open": True}
 REWRITE = {"covers": [1, 2], "replacement": [QUESTION]}
 CHAT = "/v1/contexts/<chat>"
-FILTERED = "/v1/notes?", "/v1/contexts?", "/v1/search?"
+USERS = "metadata.kind=chat", "metadata.kind=chat&prefix=<chat>", "context=<chat>"
+FILTERED = "/v1/contexts?", "/v1/search?"
 """The prefix of another tenant selects nothing here, and is not refused."""
 
 REQUESTS: dict[str, list[tuple[str, Any]]] = {
@@ -107,7 +108,9 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         ("/v1/erasures", {"metadata": {"kind": "chat"}, "dry_run": True}),
         ("/v1/erasures", {"metadata": {"kind": "chat"}}),
     ],
-    "listNotes": [(f"/v1/notes?metadata.kind=chat&prefix={at}", None) for at in ("", "<chat>")],
+    "getProfile": [(f"/v1/profile?{who}", None) for who in USERS],
+    "remember": [(f"/v1/profile?{who}", {"text": "Has a cat."}) for who in USERS],
+    "forget": [(f"/v1/profile/1?{who}", None) for who in USERS],
     "searchContexts": [
         (f"/v1/search?q=secret+hello+question&{query}", None)
         for query in ("", "prefix=acme", "prefix=<chat>", "metadata.kind=chat")
@@ -136,7 +139,8 @@ def tenants(cluster: TenantCluster) -> list[Caller]:
     for prefix in PREFIXES:
         policy = {"strategy": "manual", "instructions": marker(prefix)}
         cluster.admin.call("PUT", f"/v1/policies/{prefix}policy", policy)
-    cluster.admin.call("PUT", "/v1/policies/shared", {"strategy": "manual"})
+    shared = {"strategy": "manual", "recall": {"when": "asked", "scope": "kind"}}
+    cluster.admin.call("PUT", "/v1/policies/shared", shared)
     found = [cluster.tenant(prefix, storage_bytes=2**30) for prefix in PREFIXES]
     for tenant, name in itertools.product(found, ("shared", "{}policy")):
         body = {"policy": {"ref": name.format(tenant.prefix)}}
@@ -170,6 +174,9 @@ def plant(tenant: Caller) -> None:
     content = [{"type": "text", "text": text}, IMAGE]
     turns[0] = {"role": "user", "content": content, "token_count": 30}
     tenant.call("POST", f"{path}/messages", {"messages": [*turns, QUESTION, OPEN]})
+    profile = "/v1/profile?metadata.kind=chat"
+    tenant.send("DELETE", f"/v1/contexts/{tenant.call('GET', profile)['context_id']}?purge=true")
+    tenant.call("POST", profile, {"text": text})
 
 
 def filled(request: tuple[str, Any], sender: str, target: str) -> tuple[str, Any]:
@@ -256,7 +263,7 @@ def test_s6_the_same_requests_work_for_a_tenants_own_data(
             shown.add(request[0].partition("?")[0].rpartition("/")[2])
 
     assert shown >= {"contexts", "policies", "preview", "stream", "export", "context", "tail"}
-    assert "search" in shown
+    assert shown >= {"search", "profile"}
     assert len(cluster.admin.call("GET", "/v1/contexts?prefix=ctx")["contexts"]) == outside
 
 

@@ -201,7 +201,7 @@ groups:
       summary: '{{ $value }} shards are under-replicated, though all nodes are reachable.'
       runbook_url: http://127.0.0.1:4000/runbook#shards-are-under-replicated
   - alert: ContextStoreRequestsFailing
-    expr: sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|notes|usage).*",status="5xx"}[5m])) / sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|notes|usage).*"}[5m])) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
+    expr: sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*",status="5xx"}[5m])) / sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"}[5m])) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
     for: 5m
     labels:
       severity: critical

@@ -66,6 +66,7 @@ TAG_TEXT = {
     "Messages": "The history of a conversation. It is complete and keeps its order.",
     "Window": "The part of a conversation that a model gets, because it has a token limit.",
     "Search": "Find messages by their words.",
+    "Profiles": "What is remembered about a user, for all of their conversations.",
     "Streams": "A conversation live, while it grows.",
     "Policies": "How windows are kept below their limit.",
     "Usage": "The tokens that models have billed, and those that windows have saved.",

@@ -64,7 +64,7 @@ def _scan(
     for (one, is_sure), _ in groupby(merge(*streams)):
         if before is not None and one >= before:
             return
-        if is_sure or _matches(replica, wanted, one[1]):
+        if (is_sure or _matches(replica, wanted, one[1])) and not wanted.skips(one[1]):
             yield one
             if not (count := count - 1):
                 return
@@ -86,6 +86,8 @@ def _pending(
         if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):
             continue
         meta = context.meta
+        if wanted.skips(context_id):
+            continue
         if meta.status in wanted.statuses if search.is_exact else wanted.matches(context_id, meta):
             found = position(wanted.order, context_id, meta)
             if after is None or found > after:

@@ -23,6 +23,7 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
+from context_node.service.profiles import Profiles
 from context_node.service.reads.ledger import Ledger
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
@@ -108,7 +109,13 @@ class Service:
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
         self.tenants = Tenants()
-        self.withdrawals = Withdrawals(**common, tenants=self.tenants)
+        self.withdrawals: Withdrawals = Withdrawals(
+            **common,
+            tenants=self.tenants,
+            erase_derived=lambda context_id, erased: self.erasures.erase_derived(
+                context_id, erased
+            ),
+        )
         settings = ContextSettings(
             proposer=common["proposer"],
             withdrawals=self.withdrawals,
@@ -159,17 +166,6 @@ class Service:
             tenants=self.tenants,
             wait_s=recall_timeout_s / 4,
         )
-        self.appends = Appends(
-            **common,
-            windows=self.windows,
-            histories=histories,
-            loader=loader,
-            preparer=preparer,
-            recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
-            settings=settings,
-            defaults=defaults,
-        )
-        self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)
         self.files = Files(
             **common,
             bucket=bucket,
@@ -182,6 +178,27 @@ class Service:
             files=self.files,
             lists=self.lists,
             loader=loader,
+        )
+        self.appends = Appends(
+            **common,
+            windows=self.windows,
+            histories=histories,
+            loader=loader,
+            preparer=preparer,
+            recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
+            settings=settings,
+            defaults=defaults,
+            check_derived=self.erasures.check_derived,
+        )
+        self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)
+        self.profiles = Profiles(
+            **common,
+            appends=self.appends,
+            writes=self.writes,
+            erasures=self.erasures,
+            others=others,
+            histories=histories,
+            tenants=self.tenants,
         )
         self.selections = Selections(**common, writes=self.writes)
         self.audit = Audit(**common)

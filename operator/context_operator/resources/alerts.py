@@ -17,7 +17,7 @@ from context_node.control.health.services import SERVICE_RUNBOOK, OutsideService
 Rule = dict[str, object]
 
 CLUSTER = "namespace, job"
-API = 'route=~"/v1/(contexts|policies|compactions|key|search|notes|usage).*"'
+API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
 """Selects the requests of apps. Probes, scrapes and administration would dilute their errors."""
 
 WINDOW = "[5m]"

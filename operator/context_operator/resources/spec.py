@@ -373,9 +373,6 @@ class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
         return {"url": self.url}
 
 
-_RECALL_NAMES = {"notesTokens": "notes_tokens"}
-
-
 class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     """`spec` of a ContextPolicy."""
 
@@ -418,8 +415,7 @@ class ContextPolicySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
             "instructions": self.instructions,
             "tools": self.tools,
             "retention": self.retention,
-            "recall": self.recall
-            and {_RECALL_NAMES.get(name, name): at for name, at in self.recall.items()},
+            "recall": self.recall,
         }
         return {name: value for name, value in fields.items() if value is not None}
 

@@ -22,7 +22,7 @@ from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
-from context_node.state.api.searches import NOTES_TOKENS_MAX, TOKENS_MAX
+from context_node.state.api.searches import ENTRY_CHARS_MAX, TOKENS_MAX
 from context_node.state.search.words import QUERY_WORDS_MAX
 from context_node.state.shard.audit import Actor, AuditEvent
 from context_node.state.shard.branches import BRANCHES_MAX
@@ -159,7 +159,15 @@ class LargestRequests:
         question = {"message": _message(self._text(4_000)), "window": {"format": "openai"}}
         add("appendMessages", "recall in a scope", "user", body=question, id="asking-#")
         add("searchContext", "scope", "user", f"q={words}&limit=100&scope=true", id="asking-#")
-        add("listNotes", "", "user", f"metadata.user=ana&tokens={NOTES_TOKENS_MAX}")
+        add("forget", "", "user entries", "metadata.user=ana", seq=lambda n: 1 + n)
+        add("getProfile", "", "user", "metadata.user=ana")
+        add(
+            "remember",
+            "",
+            "user",
+            "metadata.user=ana",
+            body={"text": "so" * (ENTRY_CHARS_MAX // 2)},
+        )
         add("deleteContext", "quoted", "user", "purge=true", id="said-#")
         add("getKey", "", "many")
         add("listKeys", "", "many")
@@ -267,7 +275,7 @@ class LargestRequests:
                     yield _put(f"many-{n}", {"metadata": self._metadata})
             case "user":
                 recall = {"when": "always", "scope": "user", "tokens": TOKENS_MAX}
-                scoped = {"recall": {**recall, "notes_tokens": NOTES_TOKENS_MAX}}
+                scoped = {"recall": recall}
                 own = {"metadata": {"user": "ana"}, "token_budget": WINDOW_TOKENS}
                 for n in range(4 * self._count):
                     yield _put(f"said-{n}", own)
@@ -275,6 +283,10 @@ class LargestRequests:
                     yield from self._appends(f"said-{n}", texts)
                 for n in numbers:
                     yield _put(f"asking-{n}", {**own, "policy": scoped})
+            case "entries":
+                for n in range(1 + self._count):
+                    body = encode({"text": f"Fact {n}."})
+                    yield Request("remember", {}, "metadata.user=ana", body)
             case "long":  # The most items. It stays a little below both triggers.
                 yield _put(name, {**huge, "token_budget": WINDOW_TOKENS})
                 size = WINDOW_TOKENS * 4 // self._items

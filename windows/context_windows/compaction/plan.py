@@ -32,7 +32,7 @@ from context_windows.compaction.shortening import Shortening, shorten, without_o
 from context_windows.messages.compression import Compression
 from context_windows.window.blocks import (
     has_blocks,
-    notes_block,
+    profile_block,
     unread_block,
     with_block,
     without_blocks,
@@ -61,9 +61,9 @@ earlier messages, as far as the trigger allows."""
 KEPT_ANSWERS_SHARE = 0.2
 """The share of the room that kept answers may take in addition to their deepest cuts."""
 
-KEPT_BLOCK_SHARE, KEPT_NOTES_SHARE = 0.95, 0.5
+KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
 """A compaction keeps an unread block up to the first share of the room that the floor leaves, and
-notes from other contexts up to the second share of the rest."""
+a profile up to the second share of the rest."""
 
 WINDOW_BYTES_MAX = 16 << 20
 """Maximum size of a window's bodies, revision 1. It includes a share of their files
@@ -295,18 +295,18 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
 
 
 def _compact_around_block(window: Window, plan: Plan) -> Outcome:
-    """Remove the blocks, except notes and one that no model has read. If that is not enough,
+    """Remove the blocks, except a profile and one that no model has read. If that is not enough,
     compact the other items in the room that these two leave. So no strategy sees a block."""
     before = window.items
-    block, notes = unread_block(before), notes_block(before)
+    block, profile = unread_block(before), profile_block(before)
     window.replace_items(
-        [item for item in before if type(item) is not RecalledItem or item in (block, notes)]
+        [item for item in before if type(item) is not RecalledItem or item in (block, profile)]
     )
     if not is_due(window, plan):
         return Outcome(changed=True, forced=False)
     window.replace_items(without_blocks(before))
     trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
-    for each, ratio in ((block, KEPT_BLOCK_SHARE), (notes, KEPT_NOTES_SHARE)):
+    for each, ratio in ((block, KEPT_BLOCK_SHARE), (profile, KEPT_PROFILE_SHARE)):
         if each is not None and each.tokens <= share(room_for_block(window, plan), ratio):
             kept.append(each)
             plan = replace(

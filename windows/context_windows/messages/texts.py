@@ -47,10 +47,10 @@ ENCODED_CHARS_MIN: Final = 200
 
 _DEPTH_MAX: Final = 64
 
-_LOOKUP, _READ = "search_history", "read_message"
-_LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result)":")?\[history: ')
-"""The clients' two tools for a model, and the beginning of the results of both. SDKs may
-wrap a result in an object."""
+_UNSEARCHED_CALLS, _READ = ("search_history", "remember", "forget"), "read_message"
+_LOOKUP_RESULT: Final = re.compile(r'(\[?\{"(text|value|output|result|content)":")?\[history: ')
+"""The clients' tools for a model, and the beginning of their results. SDKs may wrap
+a result in an object."""
 
 _PAYLOADS: Final = INPUT_FIELDS | {"output", "result", "value", "json"}
 """Members with an app's own data, in which every name and value counts."""
@@ -162,7 +162,7 @@ def _searched(passage: Passage) -> list[str]:
     the results of the clients' tools are copies. A call in one part with such a result goes too."""
     kind, text, tool, piece = passage
     output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
-    if (kind == CALL and tool == _LOOKUP) or _LOOKUP_RESULT.match(as_text(output)):
+    if (kind == CALL and tool in _UNSEARCHED_CALLS) or _LOOKUP_RESULT.match(as_text(output)):
         return []
     is_empty = kind == CALL and piece.value in (None, {})
     is_stand_in = kind == RESULT and text in (NO_OUTPUT, MEDIA_TEXT, DENIED_TEXT)

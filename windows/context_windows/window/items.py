@@ -81,7 +81,7 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         """Whether the item is message `seq`, or some of its parts."""
         return False
 
-    def is_notes_block(self) -> bool:
+    def is_profile(self) -> bool:
         return False
 
     def is_question(self) -> bool:

@@ -49,18 +49,18 @@ class MarkerItem(Item, frozen=True):
 @final
 class RecalledItem(Item, frozen=True):
     """A block that quotes earlier messages; see `blocks`. It belongs to the question that follows
-    it. A block with notes from other contexts serves all questions, so its `seq` is 0."""
+    it. A block with the user's profile serves all questions, so its `seq` is 0."""
 
     kind: ClassVar[int] = 3
 
     quoted: tuple[tuple[int, int], ...]
     """The messages that it quotes from its own context, as ascending ranges."""
     origin: tuple[int, int]
-    """The version of its append, and 1 for notes or else 0."""
+    """The version of its append, and 1 for a profile or else 0."""
     sources: Sources
     """The messages that it quotes from other contexts."""
 
-    def is_notes_block(self) -> bool:
+    def is_profile(self) -> bool:
         return not self.seq
 
     def is_question(self) -> bool:

@@ -85,7 +85,7 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 def _is_before(returned: Item, item: Item) -> bool:
     """Whether a returned item goes before `item`. A returned system message also goes before an
     item with the same seq, because a summary of the whole window begins at the system prompt."""
-    is_opening = type(item) is ListItem or item.is_notes_block()
+    is_opening = type(item) is ListItem or item.is_profile()
     is_first = (returned.seq == item.seq or is_opening) and returned.role in SYSTEM_ROLES
     is_pinned = type(item) is MessageItem and item.pinned
     is_prompt = item.in_prefix_itself and item.role in SYSTEM_ROLES and not is_pinned

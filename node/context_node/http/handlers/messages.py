@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -39,7 +39,6 @@ from context_node.http.schema.queries import (
     ContextsSearchQuery,
     ExportQuery,
     MessageQuery,
-    NotesQuery,
     PageQuery,
     SearchQuery,
     TailQuery,
@@ -54,11 +53,14 @@ from context_node.http.schema.responses import (
     VersionResponse,
 )
 from context_node.state.api.requests import PatchMetadata, Shown
-from context_node.state.api.searches import Hits, Notes, SearchContexts
+from context_node.state.api.searches import Hits, SearchContexts
 from context_node.state.api.views import Page
+from context_node.state.search.secrets import all_masked
+from context_node.state.shard.derived import named_sources
 from context_windows import formats
 from context_windows.errors import ApiError, InvalidRequest
 from context_windows.messages.file_stubs import file_keys
+from context_windows.messages.texts import plain_text
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))
@@ -89,12 +91,17 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
         from_seq = before - 1 if before is not None else (after or 0) + 1
         is_descending = before is not None
     branch = _shown_branch(query)
-    if (other := query.other_context) and other != context_id:
-        await call.service.searches.check_in_scope(context_id, other)
+    if is_other := (other := query.other_context or context_id) != context_id:
+        peers = await call.service.searches.check_in_scope(context_id, other)
+        await call.service.other_contexts.mark(peers.scope, [other])
         context_id, branch = other, "visible"
     page = await call.service.reads.page(
         context_id, from_seq, query.limit, is_descending, query.local, branch
     )
+    if is_other and page.messages:
+        first_seq = min(msgspec.json.decode(page.messages[at])["seq"] for at in (0, -1))
+        earlier = await call.service.searches.find_text_before(other, first_seq)
+        page = replace(page, messages=await in_thread(_as_shared, page.messages, earlier))
     if before is not None:
         page = replace(page, messages=page.messages[::-1])
     return await _page_response(call, context_id, page, query, is_from_end=before is not None)
@@ -154,7 +161,7 @@ async def _erase(call: Call, context_id: str, seq: int) -> ErasedResponse:
     forks, is_complete = await erasures.find_forks(context_id, seq, call.identity.prefix)
     if forks and not call.may_read:
         forks, is_complete = [], False
-    return ErasedResponse(seq, result.version, forks, is_complete)
+    return ErasedResponse(seq, result.version, forks, is_complete, result.derived or UNSET)
 
 
 @routes.add("PATCH", BY_SEQ + "/metadata", WRITE, PATH, **_PATCH)
@@ -223,7 +230,7 @@ async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hit
     archive."""
     branch = _shown_branch(query)
     if query.scope:
-        return await call.service.searches.search_scope(context_id, query.q, query.limit)
+        return await call.service.other_contexts.search_scope(context_id, query.q, query.limit)
     return await call.service.searches.search(context_id, query.q, query.limit, branch)
 
 
@@ -240,18 +247,20 @@ async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[
     return await call.service.searches.search_contexts(operation)
 
 
-@search_routes.add("GET", "/v1/notes", READ, HANDLER)
-async def list_notes(call: Call, query: NotesQuery, filters: dict[str, str]) -> Notes:
-    """List the notes with which a user's next context would open.
-
-    Name the scope of the recall and the user as `metadata.KEY=VALUE`."""
-    if len(filters) != 1:
-        text = "Give exactly one metadata.KEY=VALUE, such as metadata.user=42."
-        raise InvalidRequest(text, field="metadata")
-    if (prefix := auth.listed_prefix(call.identity, query.prefix)) is None:
-        return Notes([], True)
-    ((key, value),) = filters.items()
-    return await call.service.other_contexts.list_notes(prefix, key, value, query.tokens)
+def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
+    """Messages as the model of another context may read them: without secrets, and without what a
+    history tool has quoted. `before` is the text that they follow."""
+    messages, shown = [msgspec.json.decode(body) for body in bodies], []
+    texts = [*map(plain_text, messages)]
+    _, *safe_texts = all_masked([before, *texts])
+    for body, message, text, safe in zip(bodies, messages, texts, safe_texts, strict=True):
+        safe = "[the result of a history tool]" if named_sources(body, "") else safe
+        if safe != text:
+            message["role"] = "user" if message["role"] == "tool" else message["role"]
+            message["parts"] = [{"type": "text", "text": safe}]
+            message.pop("source", None)
+        shown.append(msgspec.json.encode(message))
+    return shown
 
 
 def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:

@@ -28,6 +28,7 @@ from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
+from context_node.state.shard.sharing import RecallScope
 from context_windows.errors import InvalidRequest
 from context_windows.window.items import timestamp
 
@@ -148,7 +149,11 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
     details.subject = subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
     details.target = " ".join(fields)
     auth.check_context(identity, prefix or identity.prefix)
-    return Selector(prefix or identity.prefix, metadata)
+    prefix = prefix or identity.prefix
+    tenant = call.service.tenants.of(prefix)
+    profiles = [RecallScope(tenant, *field).profile_id for field in metadata.items()]
+    is_apart = len(profiles) == 1 and not profiles[0].startswith(prefix)
+    return Selector(prefix, metadata, profiles[0] if is_apart else "")
 
 
 def _page_start(cursor: str, check: str) -> PageStart:

@@ -26,7 +26,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.requests import NewText
-from context_node.state.api.searches import Recall
+from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
 from context_windows.formats.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
@@ -187,6 +187,14 @@ class UsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`usage` of the provider's response, or `{"input_tokens": N}`."""
     used_tokens: Tokens | None = None
     """`used_tokens` of the window that was sent. The default is that of the present window."""
+
+
+class EntryBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A new entry of a profile."""
+
+    text: Annotated[str, Meta(max_length=ENTRY_CHARS_MAX)]
+    replaces: Annotated[list[Seq], Meta(max_length=100)] = []
+    """The ids of the entries that it corrects or merges. They are erased."""
 
 
 class CallUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -6,7 +6,6 @@ import msgspec
 from msgspec import Meta
 
 from context_node.state.api.fields import Base, Budget, Count, ModelFamily
-from context_node.state.api.searches import NOTES_TOKENS_MAX
 from context_windows.formats import FORMATS
 from context_windows.preparation.fields import SEQ_MAX
 
@@ -191,11 +190,11 @@ class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     """Maximum number of results from one context."""
 
 
-class NotesQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     """Names the tenant, for a key that can use several."""
-    tokens: Annotated[int, Meta(ge=64, le=NOTES_TOKENS_MAX)] = 1_000
-    """About how many tokens the notes have together."""
+    context: Prefix = ""
+    """The id of a context, which names its user in place of `metadata.KEY=VALUE`."""
 
 
 class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -109,12 +109,13 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     """The erased message, and the version of the context. `forks` has the ids of the forks that
     were made at this message or a later one; the erasure does not change them. `forks_complete` is
     false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
-    scope `read`."""
+    scope `read`. `also_erased` has the results of history tools that quoted the message."""
 
     seq: Seq
     version: Version
     forks: list[str]
     forks_complete: bool
+    also_erased: list[Seq] | UnsetType = UNSET
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ a plain history.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -65,6 +65,7 @@ from context_node.state.shard.commands import (
     key_use,
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
+from context_node.state.shard.derived import may_be_derived
 from context_node.state.shard.policies import first_config, recall_for, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_windows.errors import ApiError, InvalidRequest
@@ -110,6 +111,8 @@ class Appends(Operations):
     recaller: Recaller
     settings: ContextSettings
     defaults: Defaults
+    check_derived: Callable[[str, int], Awaitable[None]]
+    """`MessageErasures.check_derived`."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -305,6 +308,9 @@ class Appends(Operations):
         if request.recall or recall_for(config.policy, replica.machine.policies):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
         appended = await self.propose(replica, command, retry)
+        # An import gives times, and may bring a context before the one that it names.
+        if any(may_be_derived(each.fields) and not each.at_ms for each in messages):
+            await self.check_derived(context_id, appended.first_seq)
         if appended.recall is not None:
             self.recaller.counts.add(appended.recall)
         if create is None:

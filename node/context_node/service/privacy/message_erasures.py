@@ -1,4 +1,5 @@
-"""Erases one message of a context, and finds the forks that keep a copy of it."""
+"""Erases one message of a context with those that were made from it, and finds the forks that keep
+a copy of it."""
 
 import asyncio
 from collections.abc import Sequence
@@ -7,9 +8,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
+import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import gather_all
+from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
 from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.replica import Replica
@@ -17,12 +19,13 @@ from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, require_context
 from context_node.service.preparation import tools_in_force
 from context_node.service.reads.lists import Lists
-from context_node.service.routing import On, Operations, write
+from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.windows.withdrawals import Erased, Withdrawals
 from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
+from context_node.state.api.searches import Source
 from context_node.state.api.views import ContextView
 from context_node.state.apply.checks import check_seq, model_basis
 from context_node.state.apply.erasures import (
@@ -40,6 +43,7 @@ from context_node.state.shard.commands import (
     StoredMessage,
 )
 from context_node.state.shard.context import Context
+from context_node.state.shard.derived import named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.storage.errors import StorageError
@@ -51,6 +55,16 @@ FORKS_MAX, FORKS_WAIT_S = 100, 2.0
 
 LONG_VERSIONS = REWRITES_MAX // 2
 """Number of past windows from which their erasure takes commands of its own."""
+
+READ_BYTES = 1 << 20
+"""Size of the messages that are read at once, to find their sources."""
+
+
+class Erasing(msgspec.Struct, frozen=True, array_like=True):
+    """The version of the window after an erasure, and the other messages that it has erased."""
+
+    version: int
+    derived: list[int]
 
 
 @dataclass(kw_only=True, eq=False)
@@ -65,7 +79,7 @@ class MessageErasures(Operations):
     """An erasure holds a whole window in memory, so a node makes one at a time."""
 
     @write(On.SHARD_LEADER)
-    async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Rewritten:
+    async def erase_message(self, context_id: str, seq: int, actor: Actor = NO_ACTOR) -> Erasing:
         """Make a message a tombstone. When this returns, no read of this context has its text; its
         bytes leave the files and the archive soon after. A repeat changes nothing, or completes a
         call that failed. Raises `ContextNotFound` and `MessageNotFound`."""
@@ -73,7 +87,58 @@ class MessageErasures(Operations):
         incarnation = context.meta.incarnation
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         async with self.withdrawals.awaited(replica, [context_id]), self._turn:
-            return await self.proposer.repeat(context_id, attempt)
+            version = (await self.proposer.repeat(context_id, attempt)).version
+        if derived := await self.erase_derived(context_id, {context_id: [seq]}, actor):
+            version = require_context(replica, context_id).meta.version
+        return Erasing(version, derived)
+
+    async def erase_derived(
+        self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
+    ) -> list[int]:
+        """On the leader: erase the messages of a context that name an erased one as their source.
+        Returns their seqs. Raises `ArchiveUnavailable`."""
+        found = []
+        for seq, sources in await self._derived(context_id, 1):
+            if any({0, each.seq} & {*erased.get(each.context_id, ())} for each in sources):
+                found += [seq, *(await self.erase_message(context_id, seq, actor)).derived]
+        return sorted({*found})
+
+    async def check_derived(self, context_id: str, first_seq: int) -> None:
+        """On the leader, after an append: erase what it has brought of a message that was erased
+        since it was read. If that message's shard is down, it cannot erase anything either."""
+        with suppress(ApiError, TimeoutError):
+            named = {at for _, own in await self._derived(context_id, first_seq) for at in own}
+            tenant = self.withdrawals.tenants.of
+            ids = {at.context_id for at in named if tenant(at.context_id) == tenant(context_id)}
+            async with asyncio.timeout(FORKS_WAIT_S):
+                erased = dict(zip(ids, await gather_all(map(self.erased_in, ids)), strict=True))
+            if any({0, at.seq} & {*erased.get(at.context_id, ())} for at in named):
+                await self.erase_derived(context_id, erased)
+
+    @read(On.SHARD_REPLICA)
+    async def erased_in(self, context_id: str) -> list[int]:
+        """The erased messages of a context, or 0 if it is gone."""
+        try:
+            _, context = await find_context(self.shards, context_id)
+        except ContextNotFound:
+            return [0]
+        return erased_seqs(context.meta.history.erasures)
+
+    async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
+        """Its messages from this one on that name sources, with these."""
+        replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
+        while (context := replica.context(context_id)) and (known := context.meta.history.derived):
+            ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
+            rows = await self.loader.histories.read(replica, context, ranges, bytes_max=READ_BYTES)
+            for seq, body in rows:
+                name = partial(named_sources, body, context_id)
+                if sources := await in_thread_if(len(body) > READ_BYTES // 16, name):
+                    found.append((seq, sources))
+                await next_slice()
+            if not rows:
+                break
+            first_seq = rows[-1][0] + 1
+        return found
 
     async def find_forks(self, context_id: str, seq: int, prefix: str) -> tuple[list[str], bool]:
         """After an erasure: the ids with this prefix of the forks that may have the message, and

@@ -38,6 +38,8 @@ class Selector(msgspec.Struct, frozen=True):
 
     prefix: str
     metadata: Mapping[str, str]
+    profile_id: str = ""
+    """The profile of the user whom they name, if its id lacks the prefix."""
 
     def filter(self) -> ListFilter:
         """A list that has at least the matches."""
@@ -129,7 +131,8 @@ class Selections(Operations):
         """The matches after an id. If more follow, also the id after which they do."""
         replica, found = await self._stored_replica(shard), []
         positions = await find_positions(replica, selector.filter(), (0, after), limit + 1)
-        for _, context_id in positions[:limit]:
+        ids = [context_id for _, context_id in positions[:limit]]
+        for context_id in [selector.profile_id] * (not after) + ids:
             row = replica.store.context_by_id(context_id)
             if row is not None and selector.has_values((meta := read_meta(row.record)).metadata):
                 found.append(Selected(row.id, meta.incarnation, meta.last_seq))

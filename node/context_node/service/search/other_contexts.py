@@ -9,15 +9,14 @@ answered a probe. So it delays no further append.
 """
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
@@ -26,27 +25,25 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, pause
 from context_node.service.routing import On, Operations, read, write
+from context_node.service.search.profile_entries import read_entries
 from context_node.service.search.quotes import INLINE_BYTES_MAX, Said, read_said
 from context_node.service.search.scopes import Peers
 from context_node.service.search.searches import (
     Searches,
     ShardMatches,
     candidate_scores,
-    choose_contexts,
     joined_matches,
 )
 from context_node.state.api.errors import ArchiveUnavailable
-from context_node.state.api.searches import Note, Notes
+from context_node.state.api.searches import Hits, ProfileEntry
 from context_node.state.search import ranking
-from context_node.state.search.words import query_terms
+from context_node.state.search.words import query_terms, term_share
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import ShareContext
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.shard.sharing import RecallScope, title_of
+from context_node.state.shard.sharing import RecallScope
 from context_windows.errors import ApiError
-from context_windows.window.extents import Listed
-from context_windows.window.notes import find_sentences, note_weight, words_in
 from context_windows.window.ranges import merged
 
 PROBE_S = 1.0
@@ -57,27 +54,34 @@ SHARD_RESULTS, MATCHES_MAX = 16, 200
 READ_BYTES_MAX = 4 << 20
 """Size of messages at which a shard reads no more for one question."""
 
-NOTED_CONTEXTS, NOTED_MESSAGES, NOTED_CHARS = 16, 512, 16_384
-"""Notes come from the newest contexts of each shard, from so many of their first and last messages
-together, and from sentences with so many characters."""
+LATE_SCOPES_MAX = 1_000
+"""A shard that was late for more is late for all."""
+
+MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
+"""A real match has this share of the weight of a question's heaviest terms."""
+
+WORD_BYTES = 5
+"""A shorter word counts less for that: in most languages it is there for the grammar, and a few
+chats are too few to show that."""
+
+_GRAMMAR = frozenset(
+    query_terms(
+        "what which where when who how why that this these those there their them they have does"
+        " with from about into would could should will your mine some more most very also just"
+        " please were been being than then"
+    )
+)
+"""English has many longer ones."""
 
 Result = TypeVar("Result")
 
 
-class Source(NamedTuple):
+class Located(NamedTuple):
     """A message of another context."""
 
     context_id: str
     incarnation: int
     seq: int
-
-
-class Sentence(NamedTuple):
-    """What a user has said. `at_ms` is the time of the context's last message."""
-
-    at_ms: int
-    source: Source
-    text: str
 
 
 @dataclass(slots=True)
@@ -98,52 +102,52 @@ class OtherContexts(Operations):
     tenants: Tenants
     wait_s: float
     """How long one round of calls may take."""
-    _late: dict[int, set[str]] = field(default_factory=dict)
-    """By shard, the tenants for which it was late. A large scope of one is no reason for others."""
+    _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
+    """By shard, the scopes for which it was late, and None for all. One user's many contexts are no
+    reason for others."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Those of the shards that answer in time."""
         ask = partial(
             self.match_peers, peers=asking.peers, question=question, terms=[*query_terms(question)]
         )
-        return joined_matches(await self._ask(asking, range(self.shards.count), ask))
+        return joined_matches(
+            await self._ask(asking, range(self.shards.count), ask, asking.peers.scope)
+        )
 
-    async def best_notes(self, asking: Asking, tokens_max: int) -> dict[Source, tuple[str, int]]:
-        """By message, the user's best sentences, of about `tokens_max` together, and the weight of
-        the very best. The oldest come first."""
-        ask = partial(self.find_sentences, peers=asking.peers)
-        found = await self._ask(asking, range(self.shards.count), ask)
-        return await _best_sentences(sorted(chain(*found), key=lambda each: each[:2]), tokens_max)
+    async def profile(self, asking: Asking) -> list[ProfileEntry] | None:
+        """The entries of the scope's profile; None if its shard does not answer in time."""
+        scope = asking.peers.scope
+        shard = shard_for(scope.profile_id, self.shards.count)
+        found = await self._ask(asking, [shard], partial(self.share_profile, scope=scope), None)
+        return found[0] if found else None
 
-    async def notes(self, asking: Asking, tokens_max: int) -> list[tuple[Said, int]]:
-        """The `best_notes` for a window."""
-        best = await self.best_notes(asking, tokens_max)
-        by_place = {(source.context_id, source.seq): each for source, each in best.items()}
-        return [
-            (replace(said, text=text, is_excerpt=True), weight)
-            for said in await self.messages(asking, best, "", 1)
-            for text, weight in [by_place[said.source, said.seq]]
-        ]
+    async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
+        """For a model's tool: the best visible messages of a context, and of the others in the
+        scope of its recall. Raises `ContextNotFound`."""
+        if (peers := await self.searches.peers(context_id)) is None:
+            return await self.searches.search(context_id, text, limit, "visible")
+        request = peers.search(text, limit)
+        hits = await self.searches.search_contexts(request, replace(peers, own_id=context_id))
+        await self.mark(peers.scope, {hit.context_id for hit in hits.results} - {context_id})
+        return hits
 
-    async def list_notes(self, prefix: str, key: str, value: str, tokens_max: int) -> Notes:
-        """The `best_notes` for a new context whose id has the prefix."""
-        asking = Asking(Peers(RecallScope(self.tenants.of(prefix), key, value)))
-        best = await self.best_notes(asking, tokens_max)
-        notes = [Note(at.context_id, at.seq, text) for at, (text, _) in best.items()]
-        return Notes(notes, complete=not asking.is_partial)
+    async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
+        """Mark contexts whose text is about to get into a message of another one."""
+        await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
-        self, asking: Asking, wanted: Iterable[Source], question: str, chars_max: int
+        self, asking: Asking, wanted: Iterable[Located], question: str, chars_max: int
     ) -> list[Said]:
         """Those of the messages that the asking context may still get, as by `read_said`."""
-        by_shard: defaultdict[int, list[Source]] = defaultdict(list)
+        by_shard: defaultdict[int, list[Located]] = defaultdict(list)
         for source in wanted:
             by_shard[shard_for(source.context_id, self.shards.count)].append(source)
 
         def ask(shard: int) -> Awaitable[list[Said]]:
             return self.share_messages(shard, asking.peers, by_shard[shard], question, chars_max)
 
-        return [*chain(*await self._ask(asking, by_shard, ask))]
+        return [*chain(*await self._ask(asking, by_shard, ask, asking.peers.scope))]
 
     async def keep_probing(self) -> None:
         """Find out when late shards answer in time again. Runs until cancelled."""
@@ -152,31 +156,37 @@ class OtherContexts(Operations):
             await asyncio.gather(*map(self._probe, list(self._late)))
 
     async def _probe(self, shard: int) -> None:
-        with suppress(ApiError, TimeoutError):
+        try:
             async with asyncio.timeout(self.wait_s):
                 await self.confirm_leader(shard)
             del self._late[shard]
+        except (ApiError, TimeoutError):
+            self._late[shard] = {None}
 
     @read(On.SHARD_LEADER)
     async def confirm_leader(self, shard: int) -> None:
         await self.shards.current(shard)
 
     async def _ask(
-        self, asking: Asking, shards: Iterable[int], ask: Callable[[int], Awaitable[Result]]
+        self,
+        asking: Asking,
+        shards: Iterable[int],
+        ask: Callable[[int], Awaitable[Result]],
+        scope: RecallScope | None,
     ) -> list[Result]:
-        """The results of the shards that answer in time."""
-        tenant = asking.peers.scope.tenant
+        """The results of the shards that answer in time. `scope` is given if its size matters."""
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
         async def ask_one(shard: int) -> list[Result]:
             is_reached = self.router is None or self.router.reaches_leader(shard)
-            if is_reached and tenant not in self._late.get(shard, ()):
+            if is_reached and {None, scope}.isdisjoint(self._late.get(shard, ())):
                 try:
                     async with asyncio.timeout_at(until_s):
                         await next_slice()  # The calls of many requests may begin at once.
                         return [await ask(shard)]
                 except (ApiError, TimeoutError):
-                    self._late.setdefault(shard, set()).add(tenant)
+                    late = self._late.setdefault(shard, set())
+                    late.add(asking.peers.scope if len(late) < LATE_SCOPES_MAX else None)
             asking.is_partial = True
             return []
 
@@ -191,62 +201,32 @@ class OtherContexts(Operations):
         replica.machine.check_serves()
         return await self.searches.matches_in(replica, request, terms, peers)
 
-    @read(On.SHARD_LEADER)
-    async def find_sentences(self, shard: int, peers: Peers) -> list[Sentence]:
-        """What users have said in a shard, and the notes of that in its windows."""
+    @write(On.SHARD_LEADER)
+    async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
+        """Mark the scope's profile, and read it."""
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
-        request, is_peer = peers.search("", 1), partial(peers.has, tenants=self.tenants)
-        chosen, _ = await choose_contexts(replica, request, 1, is_peer, NOTED_CONTEXTS)
-        found: list[Sentence] = []
-        for each in chosen:
-            await pause(replica)
-            context = replica.context(each.id)
-            if context is not None:
-                found += await self._sentences(replica, context, len(chosen))
-        return found
+        await self._mark(replica, scope.profile_id, scope)
+        context = replica.context(scope.profile_id)
+        if context is None or not scope.has(context.meta.metadata):
+            return []
+        return await read_entries(self.histories, replica, context.id)
 
-    async def _sentences(self, replica: Replica, context: Context, shares: int) -> list[Sentence]:
-        """A context's share of them."""
-        meta, count = context.meta, NOTED_MESSAGES // (2 * shares)
-        branch = Branch(meta.visible().between(context.cold_seq + 1, meta.sealed_seq))
-        lists = [extent for extent in context.window_extents() if type(extent) is Listed]
-        notes = [each for extent in lists for each in extent.entries if each.is_note]
-        said = [(each.seq, each.value) for each in notes if each.key == "user"]
-        ranges = merged([*branch.after(0, count), *branch.before(meta.last_seq + 1, count)])
-        rows = await self.histories.read(
-            replica, context, ranges, bytes_max=READ_BYTES_MAX // (4 * shares)
-        )
-        left = NOTED_CHARS // shares
-        for seq, body in rows:
-            if left > 0 and b'"role":"user"' in body:
-                message = msgspec.json.decode(body)
-                for part in message["parts"][:1] if message["role"] == "user" else ():
-                    new = find_sentences(part, "user")
-                    said += [(seq, text) for text in new]
-                    left -= sum(map(len, new))
-                await next_slice()
-        return [
-            Sentence(meta.last_message_at_ms, Source(context.id, meta.incarnation, seq), text)
-            for seq, text in said
-        ]
+    @write(On.SHARD_LEADER)
+    async def mark_context(self, context_id: str, scope: RecallScope) -> None:
+        """`mark` for one."""
+        await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
-        self, shard: int, peers: Peers, wanted: list[Source], question: str, chars_max: int
+        self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
         """Mark the contexts of the messages, and read those that a model may still get."""
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
         for source in wanted:
             seqs[source[:2]].append(source.seq)
-        marks = []
-        for context_id, _ in seqs:
-            await pause(replica)
-            context = replica.context(context_id)
-            if context is not None and scope not in context.meta.sharing.shared_in:
-                marks.append(ShareContext(context_id, self.now_ms(), self.rules, scope))
-        await gather_all(self._mark(replica, command) for command in marks)
+        await gather_all(self._mark(replica, context_id, scope) for context_id, _ in seqs)
         found: list[Said] = []
         for (context_id, incarnation), own in seqs.items():
             await pause(replica)
@@ -254,17 +234,21 @@ class OtherContexts(Operations):
             if context is None or context.meta.incarnation != incarnation:
                 continue
             ranges = merged((seq, seq) for seq in self._shared_seqs(replica, context, peers, own))
-            title, rows = title_of(context.meta.metadata), []
+            rows = []
             with suppress(ArchiveUnavailable):
                 bytes_max = READ_BYTES_MAX // len(seqs)
                 rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_max)
             is_large = sum([len(body) for _, body in rows]) > INLINE_BYTES_MAX
-            said = await in_thread_if(is_large, partial(read_said, rows, question, chars_max))
-            found += [replace(each, source=context_id, title=title) for each in said]
+            quote = partial(read_said, rows, question, chars_max, context_id)
+            found += await in_thread_if(is_large, quote)
         return found
 
-    async def _mark(self, replica: Replica, command: ShareContext) -> None:
-        await replica.propose(command)  # If the context is gone, so are its messages.
+    async def _mark(self, replica: Replica, context_id: str, scope: RecallScope) -> None:
+        await pause(replica)
+        context = replica.context(context_id)
+        if context is not None and scope not in context.meta.sharing.shared_in:
+            # If the context is gone, so are its messages.
+            await replica.propose(ShareContext(context_id, self.now_ms(), self.rules, scope))
 
     def _shared_seqs(
         self, replica: Replica, context: Context, peers: Peers, seqs: Iterable[int]
@@ -282,7 +266,7 @@ class OtherContexts(Operations):
 
 def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
-) -> dict[Source, float]:
+) -> dict[Located, float]:
     """How much the matches and their neighbours are worth in a window, if they are short."""
     scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
@@ -290,34 +274,26 @@ def source_scores(
         each = found.candidates[position]
         by_context[each.context_id, each.incarnation][each.seq] = score
     return {
-        Source(*context, seq): own.get(seq, 0) + near.get(seq, 0)
+        Located(*context, seq): own.get(seq, 0) + near.get(seq, 0)
         for context, own in by_context.items()
         for near in [ranking.neighbour_scores(own, Branch(found.branches[context[0]]))]
         for seq in own | near
     }
 
 
-async def _best_sentences(
-    sentences: Sequence[Sentence], tokens_max: int
-) -> dict[Source, tuple[str, int]]:
-    """By message, the best of the sentences, which are in the order of time, and the weight of the
-    very best. They weigh as notes do."""
-    earlier: Counter[bytes] = Counter()
-    weights: dict[str, tuple[int, int]] = {}
-    for position, each in enumerate(sentences):
-        if each.text not in weights:
-            cost = len(each.text.encode()) // 4
-            weights[each.text] = note_weight(each.text, "user", cost, earlier), position
-            earlier.update(words_in([each.text]))
-            await next_slice()
-    chosen = []
-    for text, (weight, position) in sorted(weights.items(), key=lambda at: at[1], reverse=True):
-        chosen.append((position, weight))
-        if (tokens_max := tokens_max - len(text.encode()) // 4) <= 0:
-            break
-    best: dict[Source, tuple[str, int]] = {}
-    for position, weight in sorted(chosen):
-        _, source, text = sentences[position]
-        before, most = best.get(source, ("", 0))
-        best[source] = f"{before} {text}".lstrip(), max(most, weight)
-    return best
+def has_real_match(found: ShardMatches, question: str) -> bool:
+    """Whether a message is about the question: it has a fair share of its words, or a close
+    meaning. A score cannot tell that, because it has no scale."""
+    counts, terms = found.counts, query_terms(question)
+    weights = [
+        term_share(term)
+        * ranking.word_weight(counts.messages, counts.matching.get(term) or 1)
+        * min(1, (1 if term in _GRAMMAR else len(term.encode())) / WORD_BYTES) ** 2
+        for term in terms
+    ]
+    least = MATCH_SHARE_MIN * sum(sorted(weights)[-MATCH_TERMS_MAX:])
+    return any(
+        each.closeness >= ranking.REAL_CLOSENESS
+        or sum([weights[at] for at in each.words]) * ranking.by_length(1, each.size) >= least
+        for each in found.candidates
+    )

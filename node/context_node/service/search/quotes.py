@@ -5,8 +5,11 @@ from typing import Any
 
 import msgspec
 
+from context_node.state.api.searches import ProfileEntry
+from context_node.state.search.secrets import all_masked
 from context_node.state.search.snippets import excerpt
 from context_node.state.shard.context import BodyRow, Config
+from context_node.state.shard.derived import named_sources
 from context_windows import formats, tokens
 from context_windows.messages.texts import plain_text
 from context_windows.window.blocks import CLOSING, NAME_CHARS_MAX, Quote, day_line, quote_line
@@ -32,25 +35,34 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     seq: int
     role: str
     speaker: str
-    day: str
+    at: str
     text: str
     is_excerpt: bool
     words: int
     """About how many its whole text has."""
     source: str = ""
-    title: str = ""
-    """The id and the title of its context, if that is another one."""
+    """The id of its context, if that is another one."""
 
 
-def read_said(rows: Iterable[BodyRow], question: str, chars_max: int) -> list[Said]:
-    """The messages with their `excerpt`. System messages are left out, and those without text."""
+def read_said(
+    rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
+) -> list[Said]:
+    """The messages with their `excerpt`. System messages are left out, and those without text.
+    Those of another context, the `source`, have no secrets, and quote no further messages."""
+    messages = [
+        (seq, msgspec.json.decode(body))
+        for seq, body in rows
+        if not (source and named_sources(body, source))
+    ]
+    texts = [plain_text(each) * (each["role"] not in SYSTEM_ROLES) for _, each in messages]
+    texts = all_masked(texts) if source else texts
     found = []
-    for seq, body in rows:
-        message = msgspec.json.decode(body)
-        role, day = message["role"], message["inserted_at"].partition("T")[0]
-        if whole := "" if role in SYSTEM_ROLES else plain_text(message):
+    for (seq, message), whole in zip(messages, texts, strict=True):
+        if whole:
             text, words = excerpt(whole, question, chars_max), whole.count(" ") + 1
-            found.append(Said(seq, role, _speaker(message), day, text, text is not whole, words))
+            who = message["role"], _speaker(message)
+            at = message["inserted_at"]
+            found.append(Said(seq, *who, at, text, text is not whole, words, source))
     return found
 
 
@@ -78,18 +90,26 @@ class Quoter:
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count
 
-    def quote(self, said: Said, score: float, *, may_cut: bool = True) -> Quote:
+    def quote(self, said: Said, score: float) -> Quote:
         text, chars = said.text, self.chars_max
         while True:
             line = quote_line(said.seq, said.role, text, said.speaker)
             count = self._count(line)
-            if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4 or not may_cut:
+            if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4:
                 break
             chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)
             text = excerpt(text, self.question, chars)
-        day, is_excerpt = day_line(said.day, said.source, said.title), text is not said.text
-        is_excerpt |= said.is_excerpt
-        return Quote(said.seq, score, line, count, day, self._count(day), is_excerpt, said.source)
+        day, is_excerpt = day_line(said.at, is_other=bool(said.source)), text is not said.text
+        cost = self._count(day), is_excerpt or said.is_excerpt
+        return Quote(said.seq, score, line, count, day, *cost, said.source, said.at)
+
+    def entry(self, entry: ProfileEntry, profile_id: str) -> Quote:
+        """It is never cut."""
+        line, at = quote_line(entry.id, "", entry.text), entry.inserted_at
+        day = day_line(at, is_other=False)
+        return Quote(
+            entry.id, 0, line, self._count(line), day, self._count(day), False, profile_id, at
+        )
 
     def _count(self, text: str) -> int:
         return tokens.count_text(self._config.tokenizer, text)

@@ -21,7 +21,12 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
-from context_node.service.search.other_contexts import Asking, OtherContexts, source_scores
+from context_node.service.search.other_contexts import (
+    Asking,
+    OtherContexts,
+    has_real_match,
+    source_scores,
+)
 from context_node.service.search.quotes import INLINE_BYTES_MAX, Quoter, Said, read_said
 from context_node.service.search.scopes import peers_of
 from context_node.service.search.searcher import Searcher
@@ -40,8 +45,8 @@ from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.errors import ApiError
 from context_windows.messages.texts import said_text
 from context_windows.window.blocks import (
-    NOTES_OPENING,
     OPENING,
+    PROFILE_OPENING,
     Place,
     Quote,
 )
@@ -92,8 +97,7 @@ class _Search:
     free_tokens: int
     """What the append leaves for a block before anything is evicted; negative if it evicts
     anyway."""
-    has_notes: bool
-    """Whether the window has notes from other contexts."""
+    has_profile: bool
 
 
 class RecallCounts:
@@ -126,30 +130,34 @@ class Recaller:
         """The command with the candidates for its question, if recall is on for it. `attempts` were
         stale before."""
         context = replica.context(command.context_id)
-        if context is None or request.recall is False:
+        if context is None:
+            return command
+        peers = peers_of(context, replica.machine.policies, self.others.tenants)
+        if peers and command.messages[0].at_ms:
+            # An import may bring a source after the profile that names it.
+            await self.others.mark(peers.scope, [context.id])
+        if request.recall is False:
             return command
         settings = recall_for(context.meta.config.policy, replica.machine.policies)
         settings = replace(settings or Recall("asked"), **({"ratio": 0} if request.recall else {}))
         is_searched = bool(request.recall) or settings.when != "asked"
         position = question_position(command.messages)
-        if position is None or not (is_searched or settings.notes_tokens):
+        if position is None or not (is_searched or settings.scope):
             return command
         question_id = command.messages[position].id
         if question_id and id_rows(context, [question_id], replica.store):
             return command  # a retry
         question = said_text(request.messages[position].parts)
-        peers = peers_of(context, replica.machine.policies, self.others.tenants)
         asking = Asking(peers) if peers and attempts < SHARED_ATTEMPTS else None
         try:
             async with asyncio.timeout(self.timeout_s):
                 plan = replica.machine.live_plan(context, command.rules.window_items_max)
                 search = _describe(context, plan, command, question, settings)
-                lacks_notes = not (search.has_notes or context.meta.sharing.has_no_notes)
-                notes_tokens = (settings.notes_tokens or 0) if lacks_notes else 0
-                if not (is_searched or (asking and notes_tokens)):
+                has_had = search.has_profile or context.meta.sharing.has_no_profile
+                if not is_searched and (has_had or peers is None):
                     return command
                 own = search if is_searched else None
-                found = await self._find(replica, context, own, asking, notes_tokens)
+                found = await self._find(replica, context, own, asking, needs_profile=not has_had)
         except TimeoutError:
             found = Candidates("timeout")
         except ArchiveUnavailable:
@@ -162,7 +170,8 @@ class Recaller:
                 extra={"event": "recall_failed", "context_id": context.id},
             )
             found = Candidates("search_failed")
-        return replace(command, recall=found)
+        is_partial = asking.is_partial if asking else peers is not None
+        return replace(command, recall=replace(found, is_partial=is_partial))
 
     async def _find(
         self,
@@ -170,33 +179,31 @@ class Recaller:
         context: Context,
         search: _Search | None,
         asking: Asking | None,
-        notes_tokens: int,
+        *,
+        needs_profile: bool,
     ) -> Candidates:
-        """The candidates of the `search`, if there is one, and notes of `notes_tokens`."""
-        if not self.searcher.is_on:
-            return Candidates("search_off")
-        index, config, found = replica.applied_index, context.meta.config, Candidates("not_needed")
-        if search is not None:
+        """The candidates of the `search`, if there is one, and the profile."""
+        shared = asking and Shared(asking.peers.scope, replica.applied_index)
+        if asking and shared and needs_profile:
+            entries = await self.others.profile(asking)
+            await vocabularies.load(context.meta.config.tokenizer)
+            quoter, profile_id = Quoter("", context.meta.config, 0), shared.scope.profile_id
+            if entries is not None:
+                quotes = await in_slices(quoter.entry(each, profile_id) for each in entries)
+                frame_tokens = quoter.frame_tokens(PROFILE_OPENING)
+                shared = replace(shared, profile=tuple(quotes), profile_frame_tokens=frame_tokens)
+        found = Candidates("not_needed" if search is None else "search_off")
+        if search is not None and self.searcher.is_on:
             found = await self._candidates(replica, context, search, asking)
-        found = replace(found, incarnation=context.meta.incarnation)
-        if asking is None:
-            return found
-        shared = Shared(asking.peers.scope, index)
-        if notes_tokens:
-            said, quoter = await self.others.notes(asking, notes_tokens), Quoter("", config, 0)
-            await vocabularies.load(config.tokenizer)
-            notes = await in_slices(quoter.quote(*each, may_cut=False) for each in said)
-            frame_tokens = quoter.frame_tokens(NOTES_OPENING)
-            shared = Shared(
-                shared.scope, index, False, _best_first(notes), notes_tokens, frame_tokens
-            )
-        return replace(found, shared=replace(shared, is_partial=asking.is_partial))
+        return replace(found, incarnation=context.meta.incarnation, shared=shared)
 
     async def _candidates(
         self, replica: Replica, context: Context, search: _Search, asking: Asking | None
     ) -> Candidates:
         shown, question = search.shown, search.question
         matches = None if asking is None else await self.others.matches(asking, question)
+        if matches and search.ratio and not has_real_match(matches, question):
+            matches = replace(matches, candidates=[])
         is_complete = sum([not source for source, _ in shown]) >= count_in(search.branch.ranges)
         if is_complete and search.free_tokens >= 0 and not (matches and matches.candidates):
             return Candidates("not_needed")
@@ -289,7 +296,7 @@ def _best_first(quotes: Iterable[Quote]) -> tuple[Quote, ...]:
 
 def _without_copies(said: Iterable[Said]) -> Iterable[Said]:
     """Forks have the same messages."""
-    return {(each.seq, each.day, each.text): each for each in said}.values()
+    return {(each.seq, each.at, each.text): each for each in said}.values()
 
 
 def _describe(
@@ -298,14 +305,14 @@ def _describe(
     window, meta, parent = context.window, context.meta, command.parent
     branch, extents = meta.visible(), context.window_extents()
     shared = shared_blocks(extents)
-    has_notes = any(not block.seq for block in shared)
+    has_profile = any(not block.seq for block in shared)
     free = free_tokens(window, plan) - sum(message.tokens for message in command.messages)
     count = window.count + len(command.messages)
     if count >= min(plan.items_max, plan.strategy.limit or plan.items_max):
         free = -1
     if parent is not None and parent.extents is not None:
         branch, extents, free = meta.visible(parent.seq, parent.prompt_seq), parent.extents, -1
-        has_notes &= parent.seq > parent.prompt_seq
+        has_profile &= parent.seq > parent.prompt_seq
     quoted = [each for extent in extents if type(extent) is Recalled for each in extent.quoted]
     shown = {("", seq) for seq in seqs_in(merged([*held_ranges(extents), *quoted]))}
     for block in [block for block in shared if block.seq]:
@@ -324,5 +331,5 @@ def _describe(
         settings.tokens or default,
         0 if settings.when == "always" else ratio,
         free,
-        has_notes,
+        has_profile,
     )

@@ -47,8 +47,10 @@ from context_node.state.api.searches import (
     least_coverage,
 )
 from context_node.state.search import ranking
+from context_node.state.search.secrets import all_masked
 from context_node.state.search.snippets import CHUNK_CHARS, has_term, snippet
 from context_node.state.search.words import iter_stems, query_terms
+from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import (
     SEQ_BITS,
     SEQ_MASK,
@@ -167,20 +169,13 @@ class Searches(Operations):
             return peers.has(context_id, context.meta, self.tenants)
         return False
 
-    async def check_in_scope(self, context_id: str, other_id: str) -> None:
+    async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
         """Raises `ContextNotFound` unless a context may recall from the other one."""
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
             text = "The scope of this context's recall has no context with this id."
             raise ContextNotFound(text, id=other_id)
-
-    async def search_scope(self, context_id: str, text: str, limit: int) -> Hits:
-        """The best visible messages of a context, and of the others in the scope of its recall.
-        Raises `ContextNotFound`."""
-        if (peers := await self.peers(context_id)) is None:
-            return await self.search(context_id, text, limit, "visible")
-        request = peers.search(text, limit)
-        return await self.search_contexts(request, replace(peers, own_id=context_id))
+        return peers
 
     async def search_contexts(self, request: SearchContexts, peers: Peers | None = None) -> Hits:
         """The best messages and titles of many contexts, with all acknowledged writes (H5). With
@@ -198,11 +193,11 @@ class Searches(Operations):
             shard = shard_for(candidate.context_id, self.shards.count)
             by_shard.setdefault(shard, []).append((candidate, score))
         hits: dict[tuple[str, int], Hit] = {}
-        loop = asyncio.get_running_loop()
+        loop, own_id = asyncio.get_running_loop(), peers.own_id if peers else None
         until = loop.time() + ARCHIVE_WAIT_S
         for shard, own in by_shard.items():
             wait_s = max(0.0, until - loop.time())
-            for hit in await self.read_hits(shard, indexes[shard], own, weights, wait_s):
+            for hit in await self.read_hits(shard, indexes[shard], own, weights, wait_s, own_id):
                 hits[hit.context_id, hit.seq] = hit
         order = [(each.context_id, each.seq) for each, _ in best]
         return Hits(
@@ -271,8 +266,10 @@ class Searches(Operations):
         scored: list[tuple[Candidate, float]],
         weights: dict[str, float],
         archive_wait_s: float,
+        own_id: str | None,
     ) -> list[Hit]:
-        """Those of the messages that still exist, with their snippets."""
+        """Those of the messages that still exist, with their snippets. With an `own_id`, those of
+        other contexts have no secrets."""
         replica = await self.lists.replica_at(shard, index)
         wanted = []
         for candidate, score in scored:
@@ -280,7 +277,7 @@ class Searches(Operations):
             context = replica.context(candidate.context_id)
             if context is not None and context.meta.incarnation == candidate.incarnation:
                 wanted.append((context, candidate.seq, score))
-        return await self._hits(replica, wanted, weights, archive_wait_s)
+        return await self._hits(replica, wanted, weights, archive_wait_s, own_id)
 
     def _check_search_is_on(self) -> None:
         if not self.searcher.is_on:
@@ -292,6 +289,7 @@ class Searches(Operations):
         scored: Sequence[tuple[Context, int, float]],
         weights: Mapping[str, float],
         archive_wait_s: float,
+        own_id: str | None = None,
     ) -> list[Hit]:
         """Read each (context, seq, score), except those that are erased or purged by now."""
         until = asyncio.get_running_loop().time() + archive_wait_s
@@ -308,17 +306,38 @@ class Searches(Operations):
             with suppress(ArchiveUnavailable, TimeoutError):
                 async with asyncio.timeout_at(until if seq <= present.cold_seq else None):
                     rows = await self.histories.read(replica, present, [(seq, seq)], bytes_max=1)
+                    before = None
+                    if own_id not in (None, context.id):
+                        before = await self._text_before(replica, present, seq)
                 for _, body in rows:
-                    read_hit = partial(self._with_snippet, bare, body, weights)
+                    read_hit = partial(self._with_snippet, bare, body, weights, before)
                     hit = await in_thread_if(len(body) > CHUNK_CHARS, read_hit)
             if hit is not None:
                 hits.append((context, hit))
         await pause(replica)
         return [hit for context, hit in hits if _holder(replica, context, hit.seq) is not None]
 
-    def _with_snippet(self, hit: Hit, body: bytes, weights: Mapping[str, float]) -> Hit | None:
-        """None if only the hash of one of its words has matched."""
+    async def _text_before(self, replica: Replica, context: Context, seq: int) -> str:
+        """The beginning of the message before this one. That may ask for a password, or have one
+        that this one repeats."""
+        ranges = Branch([(1, seq)]).between(*[context.meta.tree.parent(seq)] * 2)
+        for _, body in await self.histories.read(replica, context, ranges, bytes_max=1):
+            text = await in_thread_if(len(body) > CHUNK_CHARS, partial(message_text, body))
+            return text[:CHUNK_CHARS]
+        return ""
+
+    @read(On.SHARD_REPLICA)
+    async def find_text_before(self, context_id: str, seq: int) -> str:
+        """`_text_before`, by the id of the context. Raises `ContextNotFound`."""
+        return await self._text_before(*await find_context(self.shards, context_id), seq)
+
+    def _with_snippet(
+        self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
+    ) -> Hit | None:
+        """None if only the hash of one of its words has matched. With the text `before` it, its
+        secrets are masked."""
         message, whole = msgspec.json.decode(body), message_text(body)
+        whole = whole if before is None else all_masked([before, whole])[1]
         text, highlights = snippet(whole, weights)
         if not (highlights or self.searcher.embeddings or has_term(whole, weights)):
             return None

@@ -4,12 +4,13 @@
         await replica.propose(purge)      # It leaves a `Withdrawal` if the context is marked.
 
 Every shard first refuses the quotes that were searched earlier, and then rewrites the windows that
-have some. The leader of the context's shard repeats that until all shards have done it.
+have some. It also erases the messages that were made from what was erased. The leader of the
+context's shard repeats that until all shards have done it.
 """
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -41,6 +42,9 @@ SHARDS_AT_ONCE = 2
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
+Erased = Mapping[str, Collection[int]]
+"""By context, the seqs of messages that were erased, or 0 for all."""
+
 LEFT = (
     "The change was made, but other contexts may quote the old content until all shards are"
     " available. The cluster then removes those quotes. To wait for that, send the request again."
@@ -52,6 +56,8 @@ class Withdrawals(Operations):
     """The operations that carry out a `Withdrawal`."""
 
     tenants: Tenants
+    erase_derived: Callable[[str, Erased], Awaitable[object]]
+    """`MessageErasures.erase_derived`."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
@@ -86,7 +92,9 @@ class Withdrawals(Operations):
     @write(On.SHARD_LEADER)
     async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
         """Remove the quotes of these sources from one context."""
-        await self._withdraw(self.shards.replica_for(context_id), context_id, set(sources))
+        await self._withdraw(
+            self.shards.replica_for(context_id), context_id, dict.fromkeys(sources, ())
+        )
 
     async def keep_finishing(self) -> None:
         """Finish the withdrawals of the shards that this node leads. Runs until cancelled."""
@@ -114,12 +122,12 @@ class Withdrawals(Operations):
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
         """Remove the quotes from the contexts of one shard."""
         replica = self.shards.replica(shard)
-        accepted(await replica.propose(BeginWithdrawal(self.now_ms())))
-        await next_slice()
-        sources: defaultdict[RecallScope, set[str]] = defaultdict(set)
+        sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:
             for scope in each.scopes:
-                sources[scope].add(each.context_id)
+                sources[scope].setdefault(each.context_id, []).extend(each.erased)
+        accepted(await replica.propose(BeginWithdrawal(self.now_ms(), tuple(sources))))
+        await next_slice()
         for scope, gone in sources.items():
             wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
             after = None
@@ -128,14 +136,18 @@ class Withdrawals(Operations):
                 after = found[-1]
                 await next_slice()
 
-    async def _withdraw(self, replica: Replica, context_id: str, gone: set[str]) -> None:
+    async def _withdraw(self, replica: Replica, context_id: str, gone: Erased) -> None:
         await next_slice()
         if (context := replica.machine.contexts.get(context_id)) is not None:
-            extents = context.window_extents()
+            meta, extents = context.meta, context.window_extents()
+        elif (row := replica.store.context_by_id(context_id)) is not None:
+            meta, extents = (record := read_record(row.record)).meta, record.window.extents
         else:
-            row = replica.store.context_by_id(context_id)
-            extents = [] if row is None else read_record(row.record).window.extents
-        if sources := tuple(sorted(_quoted(extents) & gone)):
+            return
+        if (derived := meta.history.derived) and derived.has_others and any(gone.values()):
+            with suppress(ContextNotFound):
+                await self.erase_derived(context_id, gone)
+        if sources := tuple(sorted(_quoted(extents) & gone.keys())):
             command = WithdrawQuotes(context_id, self.now_ms(), self.rules, sources)
             with suppress(ContextNotFound):
                 accepted(await replica.propose(command))

@@ -61,19 +61,35 @@ class Hits(msgspec.Struct, frozen=True):
     model failed or was late."""
 
 
-class Note(msgspec.Struct, frozen=True):
-    """The best sentences of a user's message, word for word."""
+PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
+
+
+class Source(msgspec.Struct, frozen=True):
+    """A message that a text was made from."""
 
     context_id: str
     seq: Seq
+
+
+class ProfileEntry(msgspec.Struct, frozen=True):
+    """A fact about a user. `sources` are the questions at which a model has remembered it, or the
+    entries that it has merged. If one of them is erased, so is the entry. `earlier_sources` are
+    those of the entries that it has corrected."""
+
+    id: Seq
     text: str
+    inserted_at: Timestamp
+    sources: list[Source]
+    earlier_sources: list[Source]
 
 
-class Notes(msgspec.Struct, frozen=True):
-    """The oldest first. `complete` is false if a shard was slow or unavailable."""
+class Profile(msgspec.Struct, frozen=True):
+    """What is remembered about a user, the oldest first. The context `context_id` stores it."""
 
-    notes: list[Note]
-    complete: bool
+    context_id: str
+    entries: list[ProfileEntry]
+    chars_max: Count
+    """The texts of all entries may have so many characters."""
 
 
 When = Literal["asked", "auto", "always"]
@@ -93,7 +109,6 @@ must stay leave none. With the others the search gave no result."""
 
 TOKENS_MAX = 32_000
 """Maximum of `Recall.tokens`. The record of a context has the blocks of its window."""
-NOTES_TOKENS_MAX = 8_000
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -104,18 +119,13 @@ class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     budget of 8,000 on.
 
     With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
-    have the same value there. With `notes_tokens`, the first question also gets that user's best
-    sentences from those contexts. A context with the metadata `"memory": false` stays out."""
+    have the same value there. The first question also gets that user's profile.
+    A context with the metadata `"memory": false` stays out."""
 
     when: When | None = None
     tokens: Annotated[int, msgspec.Meta(ge=64, le=TOKENS_MAX)] | None = None
     ratio: Annotated[float, msgspec.Meta(ge=0, le=100)] | None = None
     scope: Annotated[str, msgspec.Meta(min_length=1, max_length=128)] | None = None
-    notes_tokens: Annotated[int, msgspec.Meta(ge=64, le=NOTES_TOKENS_MAX)] | None = None
-
-    def __post_init__(self) -> None:
-        if self.notes_tokens and not self.scope:
-            raise ValueError('notes_tokens needs a scope, such as "scope": "user"')
 
 
 class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -128,9 +138,12 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     embeddings: Coverage | msgspec.UnsetType = msgspec.UNSET
     """As in a search, on a node with a model."""
     other_contexts: tuple[str, ...] = ()
-    """The ids of the other contexts from which the question got quotes or notes."""
+    """The ids of the other contexts from which the question got quotes."""
     partial: bool = False
-    """Whether some of the scope was not searched, because a shard was slow or unavailable."""
+    """Whether some of the scope was not searched, because a shard was slow or unavailable, or
+    because the user's other contexts kept changing."""
+    profile: Literal["added", "no_room"] | msgspec.UnsetType = msgspec.UNSET
+    """Whether the window has got the user's profile with this question. It gets all or nothing."""
 
 
 def skipped(reason: Skipped) -> RecallResult:

@@ -42,6 +42,7 @@ from context_node.state.shard.context import (
     extra_tokens,
     rowid,
 )
+from context_node.state.shard.derived import DerivedMessages, may_be_derived
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.ledger import Charge, difference
 from context_node.state.shard.message_ids import (
@@ -432,6 +433,9 @@ def _add_messages(
             late.extend(window.join(item))
         if not item.is_plain:
             _note_provider_summary(context, item)
+        if may_be_derived(item.body):
+            derived = meta.history.derived or DerivedMessages()
+            meta.history.derived = derived.with_message(item.seq, item.body)
         replaced = None
     return items
 

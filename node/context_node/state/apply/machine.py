@@ -38,6 +38,7 @@ from context_node.state.apply.switches import (
     switch_branch,
 )
 from context_node.state.apply.withdrawals import (
+    begin_withdrawal,
     note_withdrawal,
     share,
     shared_state,
@@ -183,7 +184,7 @@ class Machine(ShardState):
             case ShareContext():
                 share(self, command)
             case BeginWithdrawal():
-                self.withdrawn_index = index
+                begin_withdrawal(self, index, command)
             case WithdrawQuotes():
                 return Done(), withdraw_quotes(self, command)
             case EndWithdrawals():
@@ -298,7 +299,8 @@ class Machine(ShardState):
             context.preamble,
         )
         preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
-        refilled = command.head and head_window(context, command.head)
+        is_recounted = command.recounts is not None
+        refilled = command.head and head_window(context, command.head, is_recounted=is_recounted)
         # Nothing is refused from here on.
         event, is_changed = None, is_configured or metadata != meta.metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)

@@ -26,7 +26,7 @@ from context_windows.window.blocks import (
     Place,
     Quote,
     block_item,
-    notes_block,
+    profile_block,
     quoted_seqs,
     with_block,
 )
@@ -37,6 +37,9 @@ from context_windows.window.window import Window
 BLOCK_SHARE_MAX = 0.75
 """Maximum share of a new block in the room that the floor leaves. The rest is for the latest turns,
 and lets a read with a somewhat smaller budget keep the block."""
+
+PROFILE_DIVISOR = 3
+"""A profile may take this fraction of the room."""
 
 SURE_DIVISOR = 4
 """A block may always take this fraction of the room. It takes more only if the turn before its
@@ -69,33 +72,40 @@ def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> b
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """As `compact`, for a window that the question has just joined. Adds its block, and notes."""
+    """As `compact`, for a window that the question has just joined. Adds its block, and the
+    profile."""
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
     if candidates.incarnation != meta.incarnation:
         return compact(window, plan), skipped(candidates.skipped or "no_match")
-    if shared is not None and shared.notes is not None and notes_block(window.items) is None:
-        _add_notes(context, plan, shared, question_seq)
+    has_profile = None
+    if shared is not None and shared.profile is not None and profile_block(window.items) is None:
+        has_profile = _add_profile(context, plan, shared, question_seq)
     outcome, result = _compact_with_block(context, plan, candidates, question_seq)
+    result = replace(result, partial=candidates.is_partial)
     if shared is None:
         return outcome, result
-    blocks = [item for item in window.recent if type(item) is RecalledItem]
-    new = [item for item in blocks if item.origin[0] == meta.version]
-    if sources := sorted({source for item in new for source, _ in item.sources}):
+    blocks = [item for item in window.recent if type(item) is RecalledItem and item.sources]
+    if new := [item for item in blocks if item.origin[0] == meta.version]:
         first_seq = meta.sharing.received_seq or question_seq
         meta.sharing = replace(meta.sharing, received_in=shared.scope, received_seq=first_seq)
-    return outcome, replace(result, other_contexts=tuple(sources), partial=shared.is_partial)
+    if has_profile is not None:
+        is_added = any(item.is_profile() for item in new)
+        result = replace(result, profile="added" if is_added else "no_room")
+    sources = {source for item in new if not item.is_profile() for source, _ in item.sources}
+    return outcome, replace(result, other_contexts=tuple(sorted(sources)))
 
 
-def _add_notes(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
+def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> bool | None:
+    """Returns whether it has fitted; None if it is empty."""
     window, meta = context.window, context.meta
-    room = min(_tokens_max(window, plan), plan.room(window) // SURE_DIVISOR)
-    tokens_max = min(shared.notes_tokens_max, room)
-    if taken := _fitting(shared.notes or (), tokens_max - shared.notes_frame_tokens):
-        notes = block_item(0, taken, shared.notes_frame_tokens, meta.version)
-        window.insert_recent(with_block(window.items, notes, question_seq))
-    elif shared.notes or not shared.is_partial:
-        meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_notes=True)
+    if shared.profile:
+        block = block_item(0, shared.profile, shared.profile_frame_tokens, meta.version)
+        if block.tokens <= min(_tokens_max(window, plan), plan.room(window) // PROFILE_DIVISOR):
+            window.insert_recent(with_block(window.items, block, question_seq))
+            return True
+    meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
+    return False if shared.profile else None
 
 
 def _compact_with_block(
@@ -126,7 +136,7 @@ def _tokens_max(window: Window, plan: Plan) -> int:
     """The maximum size of a new block."""
     bare = Window()
     bare.replace_items(
-        [at for at in window.items if type(at) is not RecalledItem or at.is_notes_block()]
+        [at for at in window.items if type(at) is not RecalledItem or at.is_profile()]
     )
     room, spare = plan.room(bare), free_tokens(bare, plan)
     if not plan.strategy.manual:
@@ -184,7 +194,7 @@ class _Choice:
 
 
 def _shown_places(items: Sequence[Item]) -> Set[Place]:
-    """The messages that a window has, also in blocks. Notes have only some of their sentences."""
+    """The messages that a window has, also in blocks."""
     shown = {("", item.seq) for item in items if type(item) is MessageItem}
     for block in [item for item in items if type(item) is RecalledItem and item.seq]:
         shown.update([("", seq) for seq in quoted_seqs(block)])

@@ -72,8 +72,11 @@ def prepare_switch(
     return compacted_switch(state, context, head, head_window(context, head, hiding), rules, hiding)
 
 
-def head_window(context: Context, head: NewHead, hiding: Hiding | None = None) -> Window:
-    """The window that a command has for its head. Raises `Stale` if it lacks any of it."""
+def head_window(
+    context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
+) -> Window:
+    """The window that a command has for its head. If that `is_recounted` for another model, it
+    loses the blocks from other contexts. Raises `Stale` if the command lacks any of it."""
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
     if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
@@ -81,7 +84,7 @@ def head_window(context: Context, head: NewHead, hiding: Hiding | None = None) -
     window = Window(rewrites=head.rewrites)
     window.extents = _with_own_summaries(head.extents, head.base_version, context.meta.version + 1)
     items = restore_items(window.extents, messages)
-    if context.meta.sharing.received_in is not None:
+    if context.meta.sharing.received_in is not None and not is_recounted:
         meta = context.meta.copy()
         meta.history.hiding = hiding or meta.history.hiding
         items = with_shared_blocks(

@@ -4,15 +4,21 @@ Invariant: the command that takes something from a marked context also puts a `W
 state of its shard, so no failure loses it. `service/windows/withdrawals.py` carries it out.
 """
 
+from typing import NamedTuple
+
 from msgspec.structs import replace
 
 from context_node.state.api.errors import Stale
-from context_node.state.shard.commands import ShareContext, Shared, WithdrawQuotes
+from context_node.state.shard.commands import BeginWithdrawal, ShareContext, Shared, WithdrawQuotes
 from context_node.state.shard.context import Context
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import Event, ShardState, compaction_event
-from context_node.state.shard.sharing import Withdrawal
+from context_node.state.shard.sharing import RecallScope, Withdrawal
 from context_windows.compaction.plan import NOTHING
 from context_windows.window.blocks import source_ids
+
+SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
@@ -24,28 +30,54 @@ def share(state: ShardState, command: ShareContext) -> None:
         state.changes.touch(context)
 
 
-def shared_state(context: Context | None) -> object:
-    """All that decides whether the quotes of a context may stay; None if it is not marked."""
+class SharedState(NamedTuple):
+    """All that decides whether the quotes of a context may stay."""
+
+    status: int
+    erasures: int
+    hiding: Hiding | None
+    is_in_scopes: tuple[bool, ...]
+
+
+def shared_state(context: Context | None) -> SharedState | None:
+    """None if the context is not marked."""
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
-    is_in_scopes = all(scope.has(meta.metadata) for scope in scopes)
-    return meta.status, len(meta.history.erasures), meta.history.hiding, is_in_scopes
+    is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
+    return SharedState(meta.status, len(meta.history.erasures), meta.history.hiding, is_in_scopes)
 
 
-def note_withdrawal(state: ShardState, index: int, context: Context, before: object) -> None:
+def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
     """Withdraw all quotes of a context if entry `index` has purged it, or has changed its
-    `shared_state`."""
-    if context.id not in state.contexts or shared_state(context) != before:
-        sharing = context.meta.sharing
-        state.withdrawals[index] = Withdrawal(context.id, sharing.shared_in)
-        context.meta.sharing = replace(sharing, shared_in=())
+    `shared_state` by more than a new mark."""
+    meta, now = context.meta, shared_state(context)
+    assert now is not None
+    if context.id not in state.contexts:
+        state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, (0,))
+    elif now._replace(is_in_scopes=now.is_in_scopes[: len(before.is_in_scopes)]) != before:
+        erased = tuple(erased_seqs(meta.history.erasures[before.erasures :]))
+        state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, erased)
+
+
+def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
+    """A shard tells the newest scopes apart, so that one user's erasures stop no other's recall."""
+    indexes = state.withdrawn_indexes
+    for key in map(_key, command.scopes):
+        indexes.pop(key, None)
+        indexes[key] = index
+    while len(indexes) > SCOPES_MAX:
+        state.withdrawn_index = indexes.pop(next(iter(indexes)))
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
     """Raises `Stale` if an append may bring quotes that the context must not get any more."""
-    is_late = shared.searched_index < state.withdrawn_index
-    if is_late or not state.recalls_in(context.meta, shared.scope):
+    index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
+    if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
         raise Stale("Quotes of other contexts were withdrawn during the search.")
+
+
+def _key(scope: RecallScope) -> int:
+    return int(scope.digest[:8], 16)
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:

@@ -39,6 +39,9 @@ CHANCE_CLOSENESS: Final = 0.1
 LISTED_CLOSENESS: Final = 0.2
 """A list of results shows a message without any word of the query from this closeness on."""
 
+REAL_CLOSENESS: Final = 0.4
+"""From this closeness on, a message of another context is about the question."""
+
 Key = TypeVar("Key")
 
 

@@ -172,11 +172,9 @@ class Shared(msgspec.Struct, frozen=True, array_like=True):
     scope: RecallScope
     searched_index: int
     """The shard had applied the entries up to here when the search began."""
-    is_partial: bool = False
-    notes: tuple[Quote, ...] | None = None
-    """The best first; None if there was no search for them."""
-    notes_tokens_max: int = 0
-    notes_frame_tokens: int = 0
+    profile: tuple[Quote, ...] | None = None
+    """Its entries; None if they were not read."""
+    profile_frame_tokens: int = 0
 
 
 class Candidates(msgspec.Struct, frozen=True, array_like=True):
@@ -196,6 +194,8 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """The best score of a message in the window that is not among the `quotes`."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
+    is_partial: bool = False
+    """As in `RecallResult`."""
 
 
 class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -528,9 +528,10 @@ class ShareContext(ContextWrite, frozen=True, tag="share/1"):
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """Refuse the quotes of other contexts that were searched before this entry."""
+    """Refuse the quotes of other contexts that were searched in these scopes before this entry."""
 
     at_ms: int
+    scopes: tuple[RecallScope, ...]
 
 
 class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):

@@ -20,6 +20,7 @@ from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.derived import DerivedMessages
 from context_node.state.shard.erasures import Erasure
 from context_node.state.shard.file_state import HeldFile
 from context_node.state.shard.hiding import Hidden, Hiding, spans
@@ -128,6 +129,7 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     """The messages with a provider's own summary, which the erasure of an earlier one removes."""
     preview: Preview = Preview()
     hiding: Hiding | None = None
+    derived: DerivedMessages | None = None
 
 
 EARLIER_EXTRAS_MAX = 3
@@ -659,7 +661,7 @@ def exported_record(record: bytes) -> bytes:
     if sharing == NOT_SHARING:
         return record
     window = _windows.decode(stored.window)
-    meta.sharing = Sharing(received_seq=sharing.received_seq)
+    meta.sharing = Sharing(sharing.shared_in, received_seq=sharing.received_seq)
     if blocks := shared_blocks(window.extents):
         meta.window.tokens -= sum([block.tokens for block in blocks])
         window.extents, window.stable_count = without_shared(window.extents, window.stable_count)

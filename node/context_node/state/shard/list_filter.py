@@ -11,6 +11,7 @@ import msgspec
 from context_node.state.api.requests import ListContexts, ListOrder
 from context_node.state.shard import index_terms as terms
 from context_node.state.shard.context import STATUSES, ContextMeta, problems
+from context_node.state.shard.sharing import is_profile
 
 Position = tuple[int, str]
 """Where a context is in a list, which is in ascending order: the negative of the time that orders
@@ -44,6 +45,11 @@ class ListFilter:
         wanted = self._request.metadata
         present = msgspec.json.decode(meta.metadata) if wanted else {}
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
+
+    def skips(self, context_id: str) -> bool:
+        """A profile is no chat of its user, so a list by metadata has it only with all statuses."""
+        request = self._request
+        return bool(request.metadata) and request.status != "any" and is_profile(context_id)
 
     def searches(self) -> list[Search]:
         """What to look up. The caller also compares `statuses` and `prefix`."""

@@ -104,8 +104,9 @@ class ShardState:
         self.withdrawals: dict[int, Withdrawal] = {}
         """By the index of the entry that caused it, what other contexts may still quote and must
         not."""
+        self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """The index of the last `BeginWithdrawal`."""
+        """The index of the last `BeginWithdrawal`: by a hash of the scope, and for all others."""
         self.erased_messages = 0
         """The number of commands that have erased a message. A backup notices them by it."""
         self.archive_id = ""
@@ -330,7 +331,7 @@ class ShardState:
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
             return False
-        meta.sharing = msgspec.structs.replace(meta.sharing, received_in=None, has_no_notes=False)
+        meta.sharing = msgspec.structs.replace(meta.sharing, received_in=None, has_no_profile=False)
         if not shared_blocks(context.window_extents()):
             return False
         window.replace_items([item for item in window.items if not source_ids(item)])

@@ -1,10 +1,11 @@
 """What a context's record says about quotes that it shares with other contexts, and gets from them.
 
-Invariants: a context is marked (`Sharing.shared_in`) before its text is read for another one. Such
-text is only in the present window of the other context: never in a past window, a fork, a backup
-or the archive. docs/design/erasure.md has the reasons.
+Invariants: a context is marked (`Sharing.shared_in`) before its text is read for another one, and
+stays so. A quote is only in the present window of the other context: never in a past window, a
+fork, a backup or the archive. docs/design/erasure.md has the reasons.
 """
 
+from hashlib import sha256
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +17,8 @@ OPT_OUT_KEY: Final = "memory"
 too, because the metadata of OpenAI's API has only strings."""
 
 TITLE_CHARS_MAX: Final = 200
+
+_PROFILE, _DIGEST_CHARS = "profile_", 32
 
 
 class RecallScope(msgspec.Struct, frozen=True, array_like=True):
@@ -31,6 +34,20 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
         """Whether a context of the tenant with this JSON object is in the scope."""
         return scope_value(metadata, self.key) == self.value
 
+    @property
+    def digest(self) -> str:
+        return sha256(msgspec.json.encode(self)).hexdigest()[:_DIGEST_CHARS]
+
+    @property
+    def profile_id(self) -> str:
+        """The id of the context that has its profile."""
+        return self.tenant + _PROFILE + self.digest
+
+
+def is_profile(context_id: str) -> bool:
+    """Whether an id has the form of a `profile_id`."""
+    return context_id[:-_DIGEST_CHARS].endswith(_PROFILE)
+
 
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Part of a context's record."""
@@ -41,8 +58,8 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The scope from which its window may have quotes."""
     received_seq: int = 0
     """The first question that ever got such quotes; 0 if none did."""
-    has_no_notes: bool = False
-    """Whether the scope had no notes for it, or its window no room."""
+    has_no_profile: bool = False
+    """Whether the profile was empty at its first question, or its window had no room."""
 
 
 NOT_SHARING: Final = Sharing()
@@ -53,6 +70,8 @@ class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
 
     context_id: str
     scopes: tuple[RecallScope, ...]
+    erased: tuple[int, ...] = ()
+    """Its messages that were erased, or 0 for all. What was made from them must be erased too."""
 
 
 class _Titled(msgspec.Struct):

@@ -158,6 +158,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     withdrawals: dict[int, Withdrawal] = {}
     withdrawn_index: int = 0
     reports: bytes = b""
+    withdrawn_indexes: dict[int, int] = {}
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -186,6 +187,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         withdrawals=machine.withdrawals,
         withdrawn_index=machine.withdrawn_index,
         reports=machine.reports,
+        withdrawn_indexes=machine.withdrawn_indexes,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode(record))
 
@@ -262,7 +264,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
-    machine.reports = kept.reports
+    machine.reports, machine.withdrawn_indexes = kept.reports, kept.withdrawn_indexes
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -1,0 +1,66 @@
+"""Handlers for a user's profile. A request names the user, or a context of that user."""
+
+from context_node.http import auth
+from context_node.http.calls import Call
+from context_node.http.routing import HANDLER, READ, WRITE, WRITE_ERRORS, Routes
+from context_node.http.schema.bodies import EntryBody
+from context_node.http.schema.queries import ProfileQuery
+from context_node.state.api.searches import PROFILE_CHARS_MAX, Profile, ProfileEntry, Source
+from context_node.state.shard.sharing import RecallScope
+from context_windows.errors import InvalidRequest
+
+routes = Routes("Profiles", errors=WRITE_ERRORS)
+
+
+@routes.add("GET", "/v1/profile", READ, HANDLER)
+async def get_profile(call: Call, query: ProfileQuery, filters: dict[str, str]) -> Profile:
+    """List what is remembered about a user.
+
+    A new context of that user opens with exactly these entries. Name the user as
+    `metadata.KEY=VALUE`, where KEY is the scope of the recall, or by a `context`."""
+    profile_id = (await _scope(call, query, filters))[0].profile_id
+    return Profile(profile_id, await call.service.profiles.entries(profile_id), PROFILE_CHARS_MAX)
+
+
+@routes.add(
+    "POST", "/v1/profile", WRITE, HANDLER, body_bytes_max=lambda limits: limits.metadata_bytes_max
+)
+async def remember(
+    call: Call, query: ProfileQuery, filters: dict[str, str], body: EntryBody
+) -> ProfileEntry:
+    """Add an entry to a user's profile, or replace some.
+
+    With a `context`, its newest question is the source of the entry. A retry is safe. The key
+    needs the scopes `read` and `write`."""
+    auth.require(call.identity, READ, "A change of a profile")
+    if not (text := " ".join(body.text.split())):
+        raise InvalidRequest("text is blank; give the fact to remember.", field="text")
+    scope, sources = await _scope(call, query, filters, text)
+    return await call.service.profiles.remember(
+        scope.profile_id, scope, text, body.replaces, sources, call.actor()
+    )
+
+
+@routes.add("DELETE", "/v1/profile/{seq}", WRITE, HANDLER)
+async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
+    """Erase an entry of a user's profile.
+
+    It leaves all windows. The turns that it was made from are hidden from the model, so that recall
+    does not bring them back."""
+    scope, asking = await _scope(call, query, filters)
+    await call.service.profiles.forget(scope.profile_id, seq, asking, call.actor())
+
+
+async def _scope(
+    call: Call, query: ProfileQuery, filters: dict[str, str], fact: str = ""
+) -> tuple[RecallScope, list[Source]]:
+    if len(filters) + bool(query.context) != 1 or "" in filters.values():
+        text = "Name the user by one metadata.KEY=VALUE, such as metadata.user=42, or by a context."
+        raise InvalidRequest(text, field="metadata")
+    if query.context:
+        auth.check_context(call.identity, query.context)
+        return await call.service.profiles.scope_of(query.context, fact)
+    prefix = auth.listed_prefix(call.identity, query.prefix)
+    auth.check_context(call.identity, query.prefix if prefix is None else prefix)
+    ((key, value),) = filters.items()
+    return RecallScope(call.service.tenants.of(prefix or ""), key, value), []

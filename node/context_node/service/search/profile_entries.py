@@ -1,0 +1,32 @@
+"""Reads the entries of a user's profile, which are the messages of a context of its own."""
+
+import msgspec
+
+from context_node.cluster.replication.replica import Replica
+from context_node.service.history import HistoryReader
+from context_node.state.api.searches import ProfileEntry
+from context_node.state.shard.context import ACTIVE
+from context_node.state.shard.derived import EARLIER, MADE_FROM, listed_sources
+from context_node.state.shard.erasures import erased_seqs
+from context_windows.messages.texts import said_text
+from context_windows.window.ranges import merged, without
+
+READ_BYTES_MAX = 1 << 20
+"""Only an app that appends to the context itself can make it so large."""
+
+
+async def read_entries(
+    histories: HistoryReader, replica: Replica, profile_id: str
+) -> list[ProfileEntry]:
+    """The oldest first; none without the context. Raises `ArchiveUnavailable`."""
+    context = replica.context(profile_id)
+    if context is None or context.meta.status != ACTIVE:
+        return []
+    erased = merged((seq, seq) for seq in erased_seqs(context.meta.history.erasures))
+    ranges, entries = without(context.meta.visible().ranges, erased), []
+    for seq, body in await histories.read(replica, context, ranges, bytes_max=READ_BYTES_MAX):
+        message = msgspec.json.decode(body)
+        if text := said_text(message["parts"]):
+            sources = listed_sources(message, MADE_FROM), listed_sources(message, EARLIER)
+            entries.append(ProfileEntry(seq, text, message["inserted_at"], *sources))
+    return entries

@@ -1,0 +1,89 @@
+"""Messages that were made from other messages and name them, so that an erasure finds them (H8).
+
+These are the results of the clients' history tools, and the entries of a profile.
+
+    named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from context_node.state.api.searches import Source
+from context_node.state.shard.sharing import is_profile
+from context_windows.messages.parts import CALL_AND_RESULT, RESULT
+from context_windows.messages.texts import passages
+from context_windows.window.ranges import Range, merged
+
+MADE_FROM: Final = "made_from"
+EARLIER: Final = "earlier_sources"
+"""The fields of an entry's metadata that have its `sources` and its `earlier_sources`."""
+
+RANGES_MAX: Final = 64
+"""Beyond so many, the oldest ranges are joined with all that is between them."""
+
+_FIELD: Final = b'"%b":' % MADE_FROM.encode()
+_SIGN: Final = "[history: "
+_NAMED: Final = re.compile(
+    r"^(?:\[history: )?#([1-9]\d{0,11}) [a-z_]+(?:, [\d-]{10})?"
+    r"(?:, other conversation ([\w.:~@-]+?))?(?:: |, characters |\])",
+    re.MULTILINE,
+)
+_DEPTH_MAX: Final = 6
+
+
+class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
+    """Where a context may have such messages."""
+
+    ranges: tuple[Range, ...] = ()
+    has_others: bool = False
+    """Whether one of them may name another context."""
+
+    def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
+        first, *rest = merged([*self.ranges, (seq, seq)])
+        if len(rest) >= RANGES_MAX:
+            first = first[0], rest.pop(0)[1]
+        names_other = _FIELD in body or b", other conversation " in body
+        return DerivedMessages((first, *rest), self.has_others or names_other)
+
+
+def may_be_derived(body: bytes) -> bool:
+    """A quick test of a message's JSON."""
+    return b"[history: " in body or _FIELD in body
+
+
+def named_sources(body: bytes, own_id: str) -> set[Source]:
+    """What the message with this JSON, in the context `own_id`, was made from."""
+    if not may_be_derived(body):
+        return set()
+    message = msgspec.json.decode(body)
+    if is_profile(own_id):
+        return {*listed_sources(message, MADE_FROM)}
+    found = set[Source]()
+    for passage in passages(message["parts"], (RESULT, CALL_AND_RESULT)):
+        for text in _results(passage.piece.value, 0) if passage.kind == RESULT else ():
+            named = _NAMED.findall(text)[: 1 if text.startswith(f"{_SIGN}#") else None]
+            found.update([Source(other or own_id, int(seq)) for seq, other in named])
+    return found
+
+
+def listed_sources(entry: Mapping[str, Any], field: str) -> list[Source]:
+    """Those in a field of the metadata of a profile's message."""
+    with suppress(msgspec.ValidationError):  # An app has written something else there.
+        return msgspec.convert(entry["metadata"].get(field, ()), list[Source])
+    return []
+
+
+def _results(value: Any, depth: int) -> Iterator[str]:
+    """The results of history tools in an output. Apps and SDKs wrap them in objects and in JSON."""
+    if isinstance(value, str) and value.startswith(_SIGN):
+        yield value
+    elif isinstance(value, str) and _SIGN in value and depth < _DEPTH_MAX:
+        with suppress(msgspec.DecodeError, RecursionError):
+            yield from _results(msgspec.json.decode(value), depth + 1)
+    elif isinstance(value, dict | list) and depth < _DEPTH_MAX:
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _results(each, depth + 1)
