@@ -8,7 +8,7 @@ import pytest
 
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.preamble import write_tools
-from contextstore import Context, Note, Policy, Store, history_tools
+from contextstore import Context, Policy, Store, history_tools
 from support.clients.history_calls import LOG, MISTAKES, fill
 from support.nodes.processes import RunningNode
 
@@ -83,11 +83,24 @@ def test_the_tools_follow_the_scope_of_the_recall(node: RunningNode) -> None:
             for name in ("old-ana", "scoped:old-ana", "old-ben", "no such id")
         ]
 
-        assert found.endswith(", other conversation old-ana: My locker is called ana.")
-        assert [each.startswith("[history: #1 user]") for each in reads] == [
-            True,
-            True,
-            False,
-            False,
-        ]
-        assert store.notes({"user": "ben"}) == [Note("old-ben", 1, "My locker is called ben.")]
+        header = "[history: #1 user, other conversation scoped:old-ana]"
+        assert found.endswith(", other conversation scoped:old-ana: My locker is called ana.")
+        assert [each.startswith(header) for each in reads] == [True, True, False, False]
+
+
+def test_a_model_remembers_corrects_and_forgets(node: RunningNode) -> None:
+    with Store(node.url, prefix="facts:") as store:
+        policy: Policy = {"strategy": "last_n", "recall": {"scope": "user"}}
+        chat = store.context("a", metadata=(user := {"user": "cleo"}), policy=policy)
+        chat.append({"role": "user", "content": "I have moved to Oslo."})
+        store.remember(user, "Lives in Leeds.")
+
+        changed = chat.run_history_tool("remember", {"text": "Lives in Oslo.", "replaces": "1"})
+        (entry,) = store.profile(user)
+
+        assert changed == "[history: remembered] Its id is 2."
+        assert (entry.id, entry.text, entry.sources) == (2, "Lives in Oslo.", [("a", 1)])
+        assert "never remembered" in chat.run_history_tool("remember", {"text": "PIN: 4711"})
+        assert "has no entry 1" in chat.run_history_tool("forget", {"id": 1})
+        assert chat.run_history_tool("forget", '{"id": 2}') == "[history: forgotten]"
+        assert not store.profile(user) and "moved" in str(chat.window("openai").messages)

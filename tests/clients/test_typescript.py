@@ -22,7 +22,7 @@ from support.nodes.processes import RunningNode, running_node
 
 pytestmark = pytest.mark.slow  # npm installs the SDKs that the client is tested with
 
-SIZE_MAX = 16_700
+SIZE_MAX = 17_400
 """Bytes of the client, minified and compressed."""
 
 
@@ -63,13 +63,36 @@ def test_the_history_tools_are_those_of_the_python_client(chat: Context, node: R
         import {{ historyTools, runHistoryTool, Store }} from "contextstore-client";
         const chat = new Store().context("{chat.id}");
         const results = {json.dumps(calls)}.map((call) => runHistoryTool(chat, ...call));
-        const tools = {json.dumps(formats)}.map(historyTools);
+        const tools = {json.dumps(formats)}.map((each) => historyTools(each, {{ profile: true }}));
         console.log(JSON.stringify([tools, await Promise.all(results)]));
     """
     command = "exec", "--", "node", "--input-type=module"
     tools, results = json.loads(npm(*command, stdin=script, CONTEXTSTORE_URL=node.url).stdout)
-    assert tools == [history_tools(format) for format in formats]
+    assert tools == [history_tools(format, profile=True) for format in formats]
     assert results == [chat.run_history_tool(*call) for call in calls]
+
+
+def test_a_profile_is_kept_by_the_app_and_by_the_model(node: RunningNode) -> None:
+    script = """
+        import { runHistoryTool, Store } from "contextstore-client";
+        const [store, metadata] = [new Store({ prefix: "ts:" }), { user: "dora" }];
+        const chat = store.context("a", { metadata, policy: { recall: { scope: "user" } } });
+        await chat.append({ role: "user", content: "I have moved." });
+        const { id } = await store.remember(metadata, "Lives in Leeds.");
+        await store.forget(metadata, (await store.remember(metadata, "Has a cat.")).id);
+        const results = [
+          await runHistoryTool(chat, "remember", { text: "Lives in Oslo.", replaces: `${id}` }),
+          await runHistoryTool(chat, "forget", { id }),
+        ];
+        const [{ text, sources }] = await store.profile(metadata);
+        console.log(JSON.stringify([...results, text, sources]));
+    """
+    command = "exec", "--", "node", "--input-type=module"
+    added, refused, *entry = json.loads(
+        npm(*command, stdin=script, CONTEXTSTORE_URL=node.url).stdout
+    )
+    assert added == "[history: remembered] Its id is 3." and "has no entry 1" in refused
+    assert entry == ["Lives in Oslo.", [{"context_id": "a", "seq": 1}]]
 
 
 def test_the_package_has_types_and_works_for_every_kind_of_import() -> None:

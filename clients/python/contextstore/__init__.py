@@ -27,6 +27,7 @@ from contextstore.core.errors import (
 )
 from contextstore.core.history_tools import history_tools
 from contextstore.core.privacy import AuditEvent, Receipt
+from contextstore.core.profiles import ProfileEntry
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -38,7 +39,7 @@ from contextstore.core.responses import (
     PolicyPreview,
     Window,
 )
-from contextstore.core.searches import Note, SearchResult, SearchResults
+from contextstore.core.searches import SearchResult, SearchResults
 from contextstore.core.windows import WindowCache
 from contextstore.policies import Policy
 from contextstore.store import Context, Store, Turn
@@ -61,10 +62,10 @@ __all__ = [
     "InvalidRequest",
     "KeyInfo",
     "NotFound",
-    "Note",
     "Page",
     "Policy",
     "PolicyPreview",
+    "ProfileEntry",
     "RateLimited",
     "Receipt",
     "SearchResult",

@@ -42,6 +42,7 @@ from contextstore.core.privacy import (
     check_selector,
     erasure,
 )
+from contextstore.core.profiles import ProfileCalls, ProfileEntry
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
@@ -53,7 +54,7 @@ from contextstore.core.responses import (
     PolicyPreview,
     Window,
 )
-from contextstore.core.searches import Note, SearchResults
+from contextstore.core.searches import SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
@@ -260,22 +261,45 @@ class AsyncStore:
             searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
         )
 
-    async def notes(self, metadata: Mapping[str, Any], *, tokens: int = 1_000) -> Sequence[Note]:
-        """The notes with which a user's next context would open, the oldest first (`GET /notes`).
-        Erase or hide the message of a note to take it out of all contexts.
+    async def profile(self, user: Mapping[str, Any]) -> Sequence[ProfileEntry]:
+        """What is remembered about a user, the oldest first (`GET /profile`). Each new context of
+        that user opens with exactly these entries, if its recall has a `scope`.
 
-            for note in await store.notes({"user": "42"}):
-                print(note.context_id, note.seq, note.text)
+            for entry in await store.profile({"user": "42"}):
+                print(entry.id, entry.text)
 
         Args:
-            metadata: One field: the `scope` of the recall, and the user's value.
-            tokens: About how many tokens the notes have together, 64 to 8,000.
+            user: One field of the metadata: the `scope` of the recall, and the user's value.
+        """
+        return await self._run(self._profile(user).entries())
+
+    async def remember(
+        self, user: Mapping[str, Any], text: str, *, replaces: Sequence[int] = ()
+    ) -> ProfileEntry:
+        """Add an entry to a user's `profile`, or edit one (`POST /profile`).
+
+        Args:
+            user: As for `profile`.
+            text: One fact, of at most 500 characters.
+            replaces: The ids of the entries that it corrects or merges. They are erased.
 
         Raises:
-            Unavailable: A shard is slow or unavailable.
+            InvalidRequest: The text looks like a key or a password, or the profile is full.
+            NotFound: The profile has no entry with one of these ids.
         """
-        common = self._shared
-        return await self._run(searches.notes(common.exchange, common.prefix, metadata, tokens))
+        return await self._run(self._profile(user).remember(text, replaces))
+
+    async def forget(self, user: Mapping[str, Any], id: int) -> None:
+        """Erase an entry of a user's `profile`, and hide the turns that it was made from, so that
+        recall does not bring them back (`DELETE /profile/{id}`).
+
+        Raises:
+            NotFound: The profile has no such entry.
+        """
+        await self._run(self._profile(user).forget(id))
+
+    def _profile(self, user: Mapping[str, Any] | str) -> ProfileCalls:
+        return ProfileCalls(self._shared.exchange, self._shared.prefix, user)
 
     async def erase(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
@@ -799,13 +823,14 @@ class AsyncContext:
             content = await chat.run_history_tool(call["name"], call["input"])
 
         Args:
-            name: `search_history` or `read_message`.
+            name: `search_history`, `read_message`, `remember` or `forget`.
             input: The arguments, as a mapping or as its JSON.
             chars_max: The most characters of a message in one result.
         """
         common = self._store._shared
         search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
-        history = history_tools.History(self._calls, search, common.prefix, self.id)
+        profile = self._store._profile(self.id)
+        history = history_tools.History(self._calls, search, profile, common.prefix, self.id)
         return await self._store._run(history_tools.run(history, name, input, chars_max))
 
     async def follow(

@@ -145,9 +145,8 @@ class Recall(TypedDict, total=False):
     """`auto` recalls if the best match outside the window scores more than so many times as much as
     the best one in it. By default it is 1.5, and 1 from a budget of 8,000 on."""
     scope: str
-    """A key of the metadata, such as `user`: recall also from the contexts with the same value."""
-    notes_tokens: int
-    """With `scope`, open with the user's best sentences from those contexts; 64 to 8,000."""
+    """A key of the metadata, such as `user`: open with that user's profile, and recall also from
+    the contexts with the same value."""
 
 
 class _WithRecall(TypedDict, total=False):

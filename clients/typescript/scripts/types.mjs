@@ -18,7 +18,7 @@ const ROOTS = [
   "Message",
   "MessageMetadataResponse",
   "MessagesResponse",
-  "Notes",
+  "Profile",
   "PolicyPreviewResponse",
   "Problem",
   "KeyResponse",

@@ -50,15 +50,20 @@ export interface components {
              */
             embeddings?: "complete" | "off" | "partial" | "unavailable";
             /**
-             * @description The ids of the other contexts from which the question got quotes or notes.
+             * @description The ids of the other contexts from which the question got quotes.
              * @default []
              */
             other_contexts: string[];
             /**
-             * @description Whether some of the scope was not searched, because a shard was slow or unavailable.
+             * @description Whether some of the scope was not searched, because a shard was slow or unavailable, or because the user's other contexts kept changing.
              * @default false
              */
             partial: boolean;
+            /**
+             * @description Whether the window has got the user's profile with this question. It gets all or nothing.
+             * @enum {string}
+             */
+            profile?: "added" | "no_room";
         };
         /**
          * WindowResponse
@@ -444,15 +449,14 @@ export interface components {
          *         budget of 8,000 on.
          *
          *         With `scope`, a key of the metadata such as `user`, it also searches the other contexts that
-         *         have the same value there. With `notes_tokens`, the first question also gets that user's best
-         *         sentences from those contexts. A context with the metadata `"memory": false` stays out.
+         *         have the same value there. The first question also gets that user's profile.
+         *         A context with the metadata `"memory": false` stays out.
          */
         Recall: {
             when?: ("always" | "asked" | "auto") | null;
             tokens?: number | null;
             ratio?: number | null;
             scope?: string | null;
-            notes_tokens?: number | null;
         };
         /**
          * UsageSum
@@ -501,7 +505,7 @@ export interface components {
          * @description The erased message, and the version of the context. `forks` has the ids of the forks that
          *         were made at this message or a later one; the erasure does not change them. `forks_complete` is
          *         false if there may be more: the list was cut, a shard was unavailable, or the key lacks the
-         *         scope `read`.
+         *         scope `read`. `also_erased` has the results of history tools that quoted the message.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -510,6 +514,7 @@ export interface components {
             version: number;
             forks: string[];
             forks_complete: boolean;
+            also_erased?: number[];
         };
         /**
          * ErasureResponse
@@ -589,22 +594,41 @@ export interface components {
             };
         };
         /**
-         * Notes
-         * @description The oldest first. `complete` is false if a shard was slow or unavailable.
+         * Profile
+         * @description What is remembered about a user, the oldest first. The context `context_id` stores it.
          */
-        Notes: {
-            notes: components["schemas"]["Note"][];
-            complete: boolean;
+        Profile: {
+            context_id: string;
+            entries: components["schemas"]["ProfileEntry"][];
+            /** @description The texts of all entries may have so many characters. */
+            chars_max: number;
         };
         /**
-         * Note
-         * @description The best sentences of a user's message, word for word.
+         * ProfileEntry
+         * @description A fact about a user. `sources` are the questions at which a model has remembered it, or the
+         *         entries that it has merged. If one of them is erased, so is the entry. `earlier_sources` are
+         *         those of the entries that it has corrected.
          */
-        Note: {
+        ProfileEntry: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            id: number;
+            text: string;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at: string;
+            sources: components["schemas"]["Source"][];
+            earlier_sources: components["schemas"]["Source"][];
+        };
+        /**
+         * Source
+         * @description A message that a text was made from.
+         */
+        Source: {
             context_id: string;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
-            text: string;
         };
         /**
          * PolicyPreviewResponse
@@ -815,8 +839,9 @@ export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
-export type Notes = components['schemas']['Notes'];
-export type Note = components['schemas']['Note'];
+export type Profile = components['schemas']['Profile'];
+export type ProfileEntry = components['schemas']['ProfileEntry'];
+export type Source = components['schemas']['Source'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];

@@ -18,7 +18,7 @@ export type {
   Message,
   Part,
   PolicyPreviewResponse,
-  Note,
+  ProfileEntry,
   SearchResult,
   VersionResponse,
 } from "./api.js";

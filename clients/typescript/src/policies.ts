@@ -17,10 +17,11 @@ export interface Recall {
   tokens?: number;
   /** By what factor an older match must beat the window's for `auto`: 1.5, or 1 in large budgets. */
   ratio?: number;
-  /** A key of the metadata, such as `user`: recall also from the contexts with the same value. */
+  /**
+   * A key of the metadata, such as `user`: open with that user's profile, and recall also from the
+   * contexts with the same value.
+   */
   scope?: string;
-  /** With `scope`, open with the user's best sentences from those contexts; 64 to 8,000. */
-  notes_tokens?: number;
 }
 
 type Strategy =

@@ -1,14 +1,14 @@
 /** The client of a Context Store. */
 
 import type { AuditEventResponse, ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
-import type { Note, Notes } from "./api.js";
+import type { ProfileEntry } from "./api.js";
 import { fetchTrusting } from "./authority.js";
 import { WindowCache } from "./cache.js";
 import { Context, buildQuery } from "./context.js";
-import { Unavailable } from "./errors.js";
 import { Exchange, read, type Runtime } from "./exchange.js";
 import { audit, erase, exportContexts } from "./privacy.js";
 import type { AuditFilter, Receipt, Selector } from "./privacy.js";
+import { profileCalls, type User } from "./profiles.js";
 import { ownId, type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
@@ -181,24 +181,39 @@ export class Store {
   }
 
   /**
-   * The notes with which a user's next context would open, the oldest first (`GET /notes`). Erase
-   * or hide the message of a note to take it out of all contexts.
+   * What is remembered about a user, the oldest first (`GET /profile`). Each new context of that
+   * user opens with exactly these entries, if its recall has a `scope`.
    *
-   *     const notes = await store.notes({ user: "42" });
-   *
-   * @param metadata - One field: the `scope` of the recall, and the user's value.
-   * @param options - `tokens` is about how many the notes have together; by default 1,000.
-   * @throws Unavailable - A shard is slow or unavailable.
+   *     const entries = await store.profile({ user: "42" });
    */
-  async notes(
-    metadata: Record<string, string | number>,
-    { tokens }: { tokens?: number } = {},
-  ): Promise<Note[]> {
-    const { shared } = this;
-    const path = `/v1/notes${buildQuery({ tokens, ...selection(shared, { metadata }) })}`;
-    const found: Notes = read(await shared.exchange.send({ method: "GET", path }));
-    if (!found.complete) throw new Unavailable("Some of the notes cannot be read now.");
-    return found.notes.map((at) => ({ ...at, context_id: ownId(at.context_id, shared.prefix) }));
+  profile(user: User): Promise<ProfileEntry[]> {
+    return profileCalls(this.shared, user).entries();
+  }
+
+  /**
+   * Add an entry to a user's `profile`, or edit one (`POST /profile`).
+   *
+   * @param text - One fact, of at most 500 characters.
+   * @param options - `replaces` has the ids of the entries that it corrects or merges.
+   * @throws `InvalidRequest` if the text looks like a key or a password, or the profile is full.
+   * @throws `NotFound` if the profile has no entry with one of these ids.
+   */
+  remember(
+    user: User,
+    text: string,
+    options: { replaces?: readonly number[] } = {},
+  ): Promise<ProfileEntry> {
+    return profileCalls(this.shared, user).remember(text, options.replaces);
+  }
+
+  /**
+   * Erase an entry of a user's `profile`, and hide the turns that it was made from, so that recall
+   * does not bring them back (`DELETE /profile/{id}`).
+   *
+   * @throws `NotFound` if the profile has no such entry.
+   */
+  forget(user: User, id: number): Promise<void> {
+    return profileCalls(this.shared, user).forget(id);
   }
 
   /**

@@ -22,7 +22,9 @@ MISTAKES: list[tuple[str, Any, str]] = [
     ("read_message", '{"seq": ', "must be a JSON object"),
     ("search_history", [], "must be a JSON object"),
     ("search_history", {"query": " "}, "`query` must be a text"),
-    ("remember", {}, "no tool with this name"),
+    ("dream", {}, "no tool with this name"),
+    ("remember", {}, "`text` must be"),
+    ("forget", {"id": 1}, "Memory is off"),
 ]
 """The name, the input, and a part of the result."""
 

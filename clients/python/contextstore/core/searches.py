@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
-from contextstore.core.errors import NotFound, Unavailable
+from contextstore.core.errors import NotFound
 from contextstore.core.exchange import Exchange, Request, Steps
 from contextstore.core.responses import parse_response
 
@@ -48,29 +48,6 @@ class SearchResults(list[SearchResult]):
         messages), or `unavailable` (the model failed or was late)."""
 
 
-@dataclass(frozen=True)
-class Note:
-    """The best sentences of a user's message, word for word."""
-
-    context_id: str
-    seq: int
-    text: str
-
-
-def notes(
-    exchange: Exchange, store_prefix: str, metadata: Mapping[str, Any], tokens: int
-) -> Steps[list[Note]]:
-    """Raises `Unavailable` rather than return only some."""
-    query = urlencode({"prefix": store_prefix, "tokens": tokens, **_filters(metadata)})
-    body = (yield from exchange.send(Request("GET", f"/v1/notes?{query}"))).json()
-    if not body["complete"]:
-        raise Unavailable("Some of the notes cannot be read now; try again shortly.")
-    return [
-        Note(each["context_id"].removeprefix(store_prefix), each["seq"], each["text"])
-        for each in body["notes"]
-    ]
-
-
 def in_context(
     exchange: Exchange, store_prefix: str, path: str, text: str, query: Mapping[str, Any]
 ) -> Steps[SearchResults]:
@@ -91,10 +68,10 @@ def in_contexts(
     metadata: Mapping[str, Any] | None,
 ) -> Steps[SearchResults]:
     """The search in all contexts that `query` and `metadata` select."""
-    return _search(exchange, store_prefix, "/v1", text, {**query, **_filters(metadata or {})})
+    return _search(exchange, store_prefix, "/v1", text, {**query, **filters(metadata or {})})
 
 
-def _filters(metadata: Mapping[str, Any]) -> dict[str, str]:
+def filters(metadata: Mapping[str, Any]) -> dict[str, str]:
     return {
         f"metadata.{name}": value if isinstance(value, str) else json.dumps(value)
         for name, value in metadata.items()

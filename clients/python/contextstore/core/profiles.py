@@ -1,0 +1,51 @@
+"""A user's profile: the facts with which each new context of that user opens."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+from contextstore.core.exchange import Exchange, Request, Steps
+from contextstore.core.messages import encode
+from contextstore.core.searches import filters
+
+
+@dataclass(frozen=True)
+class ProfileEntry:
+    """A fact about a user."""
+
+    id: int
+    text: str
+    inserted_at: str
+    """RFC 3339 in UTC."""
+    sources: list[tuple[str, int]]
+    """The id of the context and the seq of each question at which a model has remembered it."""
+
+
+class ProfileCalls:
+    """The calls on the profile of a user, who is named by metadata or by the id of a context."""
+
+    def __init__(self, exchange: Exchange, prefix: str, user: Mapping[str, Any] | str) -> None:
+        self._exchange, self._prefix = exchange, prefix
+        query = {"context": prefix + user} if isinstance(user, str) else filters(user)
+        self._query = "?" + urlencode({"prefix": prefix, **query})
+
+    def entries(self) -> Steps[list[ProfileEntry]]:
+        response = yield from self._exchange.send(Request("GET", f"/v1/profile{self._query}"))
+        return [self._entry(each) for each in response.json()["entries"]]
+
+    def remember(self, text: str, replaces: Sequence[int]) -> Steps[ProfileEntry]:
+        body = encode({"text": text, "replaces": list(replaces)})
+        response = yield from self._exchange.send(
+            Request("POST", f"/v1/profile{self._query}", body)
+        )
+        return self._entry(response.json())
+
+    def forget(self, id: int) -> Steps[None]:
+        yield from self._exchange.send(Request("DELETE", f"/v1/profile/{id:d}{self._query}"))
+
+    def _entry(self, body: Mapping[str, Any]) -> ProfileEntry:
+        sources = [
+            (at["context_id"].removeprefix(self._prefix), at["seq"]) for at in body["sources"]
+        ]
+        return ProfileEntry(body["id"], body["text"], body["inserted_at"], sources)
