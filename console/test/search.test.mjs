@@ -75,7 +75,8 @@ test("a conversation shows what it has got from others, and a search finds a tit
   const metadata = { user: "7", title: "Marmalade" };
   await node.call("PUT", "/contexts/earlier", { metadata });
   await append("earlier", "My bicycle is yellow.");
-  const recall = { when: "always", scope: "user", notes_tokens: 200 };
+  const recall = { when: "always", scope: "user" };
+  await node.call("POST", "/profile?metadata.user=7", { text: "Lives in Leeds." });
   await node.call("PUT", "/contexts/later", { policy: { recall }, metadata: { user: "7" } });
   await append("later", "What colour has my bicycle?");
   const page = await open(browser, node.url);
@@ -83,12 +84,41 @@ test("a conversation shows what it has got from others, and a search finds a tit
   await page.getByRole("searchbox").fill("marmal");
   await page.getByRole("region", { name: "Messages" }).getByText("Title").waitFor();
   await page.goto(`${node.url}/#/later`);
-  await page.getByText("With notes from other conversations").click();
-  await page.locator(".window-bar pre", { hasText: "is yellow" }).waitFor();
+  await page.getByText("With the user's profile").click();
+  await page.locator(".window-bar pre", { hasText: "Lives in Leeds." }).waitFor();
   await page.getByText("with quotes of 1 other conversation").click();
   await picture(page, "across");
   assert.deepEqual(await barriers(page), []);
   await page.locator(".recalled-block").getByRole("link", { name: "earlier #1" }).click();
   await page.locator("article[data-found]", { hasText: "is yellow" }).waitFor();
   assert.deepEqual(page.problems, []);
+});
+
+test("a user's profile is edited from one of their conversations", async () => {
+  const settings = { policy: { recall: { scope: "user" } }, metadata: { user: "8" } };
+  await node.call("PUT", "/contexts/of-eight", settings);
+  await append("of-eight", "Hello.");
+  await node.call("POST", "/profile?context=of-eight", { text: "Lives in Leeds." });
+  const page = await open(browser, `${node.url}/#/of-eight`);
+  const facts = page.getByRole("list", { name: "Facts" }).getByRole("listitem");
+  const save = async (text) => {
+    await page.getByRole("textbox", { name: "Fact" }).fill(text);
+    await page.keyboard.press("Enter");
+    await facts.filter({ hasText: text }).waitFor();
+  };
+
+  await page.getByRole("button", { name: "profile", exact: true }).click();
+  await facts.getByRole("button", { name: "Edit" }).click();
+  await save("Lives in Oslo.");
+  await save("Has a cat.");
+  await picture(page, "profile");
+  assert.deepEqual(await barriers(page), []);
+  await facts.last().getByRole("button", { name: "Forget" }).click();
+  await facts.filter({ hasText: "cat" }).waitFor({ state: "detached" });
+
+  const { entries } = await node.call("GET", "/profile?metadata.user=8");
+  assert.deepEqual(
+    entries.map(({ text }) => text),
+    ["Lives in Oslo."],
+  );
 });

@@ -69,12 +69,12 @@ function Quotes({ id, block }: { id: string; block: Item }) {
   );
 }
 
-export function SharedNotes({ id, window }: { id: string; window: WindowResponse }) {
+export function ProfileBlock({ id, window }: { id: string; window: WindowResponse }) {
   const block = blocksOf(window).get(0);
   if (!block) return null;
   return (
     <details class="setting">
-      <summary>With notes from other conversations: {count(block.token_count, "token")}</summary>
+      <summary>With the user's profile: {count(block.token_count, "token")}</summary>
       <Quotes {...{ id, block }} />
     </details>
   );

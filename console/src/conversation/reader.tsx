@@ -13,6 +13,7 @@ import { DetailsButton, Facts } from "./details.tsx";
 import { ClearedNotice, ClearedSeq, HiddenLabel } from "./hiding.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
 import { askerOf, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
+import { ProfileButton } from "./profile.tsx";
 import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
 import { type Conversation, isMissing, isPassing, type Jump, useConversation } from "./state.ts";
@@ -89,6 +90,7 @@ export function Reader({ place, onPlace }: Props) {
             ))}
           {context?.status === "tombstoned" && <span class="unwell">deleted</span>}
           {context && <UsageButton usage={context.usage} />}
+          {context && <ProfileButton context={context} />}
           {context && <RetentionButton context={context} onChanged={conversation.reload} />}
           {isLost && <span role="status">Reconnecting…</span>}
         </div>

@@ -6,7 +6,7 @@ import { type Format, parseWindow } from "../../../clients/typescript/src/window
 import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
 import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
-import { Listed, recalledCount, SharedNotes } from "./additions.tsx";
+import { Listed, recalledCount, ProfileBlock } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
 import { branchLength } from "./ranges.ts";
 
@@ -72,7 +72,7 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
             </details>
           ),
       )}
-      <SharedNotes id={context.id} window={window} />
+      <ProfileBlock id={context.id} window={window} />
       <Listed window={window} />
       <Versions {...{ context, window, version, onVersion }} />
     </div>

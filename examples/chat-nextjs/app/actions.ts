@@ -3,7 +3,7 @@
 // What a page may do. Anyone can call these with any arguments: `openChat` and `myChats` keep each
 // of them to the current user's chats.
 
-import { type ContextResponse, NotFound } from "contextstore-client";
+import { type ContextResponse, InvalidRequest, NotFound } from "contextstore-client";
 import { stop } from "contextstore-client/ai-sdk";
 import { cookies } from "next/headers";
 import { myChats, openChat } from "@/lib/store";
@@ -55,10 +55,26 @@ export async function setMemory(isOn: boolean) {
   (await cookies()).set("memory", isOn ? "on" : "off", options);
 }
 
-/** What a new chat may be told of the user, the newest first. */
-export async function listNotes() {
-  const notes = await (await myChats()).notes();
-  return notes.reverse().map(({ context_id, ...note }) => ({ id: chatId(context_id), ...note }));
+/** What a new chat is told of the user. `chat` is the one in which the model has learned it. */
+export async function listFacts() {
+  return (await (await myChats()).profile()).map(({ id, text, inserted_at, sources }) => {
+    const source = sources.at(-1)?.context_id;
+    return { id, text, day: inserted_at.slice(0, 10), chat: source && chatId(source) };
+  });
+}
+
+/** Adds a fact, or changes the one with this id. Returns why not, if the store refuses it. */
+export async function saveFact(text: string, id?: number) {
+  try {
+    await (await myChats()).remember(`${text}`, id ? [id] : []);
+  } catch (error) {
+    if (error instanceof InvalidRequest) return error.message;
+    throw error;
+  }
+}
+
+export async function forgetFact(id: number) {
+  await (await myChats()).forget(id);
 }
 
 /** The newest messages of the active branch, or those before a seq. */

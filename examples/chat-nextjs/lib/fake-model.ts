@@ -1,4 +1,4 @@
-/** A model that runs offline. It says what it gets, and calls a tool if it is asked for a refund. */
+/** A model that runs offline. It says what it gets, and calls a tool for a refund or a fact. */
 
 import { type LanguageModel, simulateReadableStream } from "ai";
 
@@ -18,14 +18,14 @@ export const fakeModel: Model = {
   modelId: "fake",
   supportedUrls: {},
   doGenerate: () => Promise.reject(new Error("The fake model can only stream.")),
-  async doStream({ prompt }) {
+  async doStream({ prompt, tools }) {
     const question = textOf(prompt.at(-1));
     if (question === "Fail") throw new Error("The fake model was asked to fail.");
     if (/refund|money back/i.test(question)) {
-      const input = JSON.stringify({ order: /\b[A-Z]+-\d+\b/.exec(question)?.[0] ?? "A-17" });
-      const toolCallId = crypto.randomUUID();
-      const call = { type: "tool-call", toolCallId, toolName: "refund", input };
-      return toStream(prompt, [call], "tool-calls");
+      return call(prompt, "refund", { order: /\b[A-Z]+-\d+\b/.exec(question)?.[0] ?? "A-17" });
+    }
+    if (/^remember: /i.test(question) && tools?.some(({ name }) => name === "remember")) {
+      return call(prompt, "remember", { text: question.slice("Remember: ".length) });
     }
     const isCounting = question === "Count";
     const words = (isCounting ? NUMBERS : compose(prompt)).split(/(?= )/);
@@ -35,9 +35,15 @@ export const fakeModel: Model = {
   },
 };
 
+function call(prompt: Prompt, toolName: string, input: object) {
+  const named = { type: "tool-call", toolCallId: crypto.randomUUID(), toolName };
+  return toStream(prompt, [{ ...named, input: JSON.stringify(input) }], "tool-calls");
+}
+
 function compose(prompt: Prompt): string {
   const last = prompt.at(-1);
   if (last?.role === "tool") {
+    if (JSON.stringify(last).includes("[history: ")) return "Noted.";
     const isDenied = /denied/.test(JSON.stringify(last));
     return isDenied ? "Then I leave it as it is." : "Done. The money is on its way.";
   }

@@ -11,7 +11,7 @@ import { currentUser } from "./user";
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
 const store = new Store();
 
-const recall = { scope: "user", notes_tokens: 400 };
+const recall = { scope: "user" };
 
 /** Whether the model remembers the user's other chats. Keep this with your user's settings. */
 export async function hasMemory() {
@@ -38,7 +38,9 @@ export async function myChats() {
   return {
     page: (cursor?: string) => store.listPage({ metadata, newestFirst: true, limit: 30, cursor }),
     search: (text: string) => store.search(text, { metadata, perContext: 1, limit: 20 }),
-    notes: () => store.notes(metadata, { tokens: 8_000 }),
+    profile: () => store.profile(metadata),
+    remember: (text: string, replaces: number[]) => store.remember(metadata, text, { replaces }),
+    forget: (id: number) => store.forget(metadata, id),
     export: () => store.export({ metadata }),
     erase: () => store.erase({ metadata }),
   };

@@ -513,13 +513,15 @@ test("a long chat scrolls back while new messages come, and the model sees its e
   await page.getByText("Older messages are left out").waitFor();
 });
 
-test("with memory a new chat knows the others, until the user erases a note", async () => {
+test("with memory a new chat knows the facts that the user sees, edits and forgets", async () => {
   const page = await open();
-  await ask(page, "I am allergic to peanuts.");
   const memory = () => page.getByRole("link", { name: "Memory" }).click();
   await memory();
   await page.getByRole("switch").click();
   await page.getByRole("switch", { checked: true }).waitFor();
+  await newChat(page);
+  await send(page, "Remember: I am allergic to peanuts.");
+  await page.getByText("Noted.").waitFor();
   await newChat(page);
   await ask(page, "Suggest a snack.");
   const chat = await stored(page);
@@ -527,12 +529,21 @@ test("with memory a new chat knows the others, until the user erases a note", as
   assert(await knows());
 
   await memory();
-  const notes = page.getByRole("list", { name: "Remembered" }).getByRole("listitem");
-  await notes.first().waitFor();
+  const facts = page.getByRole("list", { name: "Remembered" }).getByRole("listitem");
+  const save = async (text) => {
+    await page.getByLabel("Fact").fill(text);
+    await page.getByLabel("Fact").press("Enter");
+  };
+  await save("My password is hunter2.");
+  await page.getByText("looks like a key or a password").waitFor();
+  await save("I live in Leeds.");
+  await facts.filter({ hasText: "Leeds" }).getByRole("button", { name: "Edit" }).click();
+  await save("I live in Oslo.");
+  await facts.filter({ hasText: "Oslo" }).waitFor();
   await picture(page, "memory");
   assert.deepEqual(await barriers(page), []);
-  await confirm(page, notes.filter({ hasText: "peanuts" }), "Erase message");
-  await eventually(() => notes.allInnerTexts(), ["Suggest a snack."]);
+  await confirm(page, facts.filter({ hasText: "peanuts" }), "Forget");
+  await eventually(() => facts.locator("span").allInnerTexts(), ["I live in Oslo."]);
   assert(!(await knows()));
 });
 

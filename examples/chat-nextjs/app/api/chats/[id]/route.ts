@@ -1,8 +1,9 @@
 import type { UIMessage } from "ai";
+import { historyToolSet } from "contextstore-client";
 import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
 import { after } from "next/server";
 import { ask, tools } from "@/lib/model";
-import { openChat } from "@/lib/store";
+import { hasMemory, openChat } from "@/lib/store";
 
 /**
  * A question, an edit, a request for another answer, or an approval. The response says only whether
@@ -20,7 +21,7 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
     return new Response("Send the file, not its URL.", { status: 400 });
   }
   const response = await respond(chat, body, ask, {
-    tools,
+    tools: { ...tools, ...((await hasMemory()) && historyToolSet(chat, { profile: true })) },
     messageMetadata: ({ part }) => (part.type === "error" ? { failed: true } : undefined),
   });
   if (!response.ok) return response;
