@@ -26,8 +26,8 @@ bench-tokens: setup ## Compare token counts with the original tokenizers (1 min)
 bench-agents: setup ## Replay coding runs under the policy agent (2 min), sessions with many tasks (ARGS=tasks), or tool calls (ARGS=identifiers); --help names the DATA
 	$(BIN)/python bench/windows/$(call part,coding_runs,tasks identifiers)
 
-bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, recall across chats or search (ARGS=notes, across or queries); --help names the DATA
-	$(BIN)/python bench/recall/$(call part,recall,notes across queries)
+bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, recall across chats, profiles or search (ARGS=notes, across, profiles or queries); --help names the DATA
+	$(BIN)/python bench/recall/$(call part,recall,notes across profiles queries)
 
 bench-gateway: setup ## Compare the CPU time and the first token of a response with agentic-api and OGX (4 min), or that of a long history with another commit (ARGS="history --ref COMMIT"; 3 min; DATA=FILE), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider")
 	$(BIN)/python bench/peers/$(if $(filter apps,$(firstword $(ARGS))),apps/run_apps.py $(wordlist 2,$(words $(ARGS)),$(ARGS)),gateways/$(call part,compare_gateways,history))

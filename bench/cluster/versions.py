@@ -1,7 +1,7 @@
 """`make bench NAME=versions REF=COMMIT`: compares the speed of this checkout with another commit.
 
-    versions.py COMMIT [node cluster steps cold failover vocabularies] [--rounds 12]
-                [--seconds 2] [--only WORD] [--this REF]
+    versions.py COMMIT [node cluster steps cold failover vocabularies memory]
+                [--rounds 12] [--seconds 2] [--only WORD] [--this REF]
 
 The other commit is cloned and set up in `build/versions/`, once. Nodes of both versions run at the
 same time, and rounds alternate between them, so that a drift of the machine's speed affects both.
@@ -46,7 +46,7 @@ from support.formats.datasets import SAMPLE, read_conversations
 ROOT = Path(__file__).resolve().parents[2]
 STEPS = {"one agent": (1, 1, 0), "32 agents": (32, 1, 0), "10 steps a second": (1, 32, 0.1)}
 """The number of agents, that of the chats of each, and the pause after a step."""
-COLD_TOKENS = 1_000_000
+COLD_TOKENS, USER_CHATS = 1_000_000, 1_000
 QUIET_S, ATTEMPT_S, FAILOVER_S_MAX = 3, 0.1, 30
 MODELS = (
     *("gpt-5.2", "gemini-2.5-pro", "qwen3.5-27b", "deepseek-chat"),
@@ -337,6 +337,61 @@ def append_in_turn(server: Server, urls: list[str], texts: Iterator[str], second
     return Round(appends / (time.monotonic() - begun), 1e6 * cpu_s / appends)
 
 
+def compare_first_questions(
+    this: Path, other: Path, folder: Path, only: str, rounds: int, _seconds: int
+) -> None:
+    """Compare the first question in a new chat of a user with many chats of 20 messages."""
+    if only not in (name := f"a first question, {USER_CHATS:,} chats"):
+        return
+    conversations = read_conversations(Path(os.environ.get("DATA") or SAMPLE))  # make passes it.
+    texts = [
+        text
+        for each in islice(Dialogue(conversations, "openai").begin(0), 10_000)
+        if each.message["role"] != "tool" and isinstance(text := each.message.get("content"), str)
+    ]
+    options = "--log-level", "error", "--recall-timeout-ms", "10000"
+    with (
+        node_server(folder / "memory", *options, command=this) as ours,
+        node_server(folder / "other-memory", *options, command=other) as theirs,
+    ):
+        sides = [UserWithChats(server, texts).first_questions for server in (ours, theirs)]
+        compare(name, sides[0], sides[1], rounds)
+
+
+class UserWithChats:
+    """Each new chat opens with a profile of 20 entries, or in an old version with its notes."""
+
+    def __init__(self, server: Server, texts: Sequence[str]) -> None:
+        self._server, self._texts = server, cycle(texts)
+        for _ in range(USER_CHATS):
+            said = zip(cycle(("user", "assistant")), islice(self._texts, 20))
+            messages = [{"role": role, "content": text} for role, text in said]
+            systems.ask(f"{self._new_chat({})}/messages", {"messages": messages})
+        self._recall: dict[str, object] = {"scope": "user"}
+        try:
+            for number in range(20):
+                fact = {"text": f"Has flown to city number {number} with two bags."}
+                systems.ask(f"{server.url}/v1/profile?metadata.user=ana", fact)
+        except OSError:
+            self._recall["notes_tokens"] = 500
+        time.sleep(10)  # The node stores and indexes them.
+
+    def first_questions(self) -> Round:
+        before_s, begun = threads_cpu_s(self._server.process.pid), time.monotonic()
+        for text in islice(self._texts, 5):
+            url = self._new_chat({"policy": {"recall": self._recall}})
+            body = {"message": {"role": "user", "content": text}, "window": {"format": "openai"}}
+            systems.ask(f"{url}/messages", body)
+        cpu_s = threads_cpu_s(self._server.process.pid) - before_s
+        return Round(5 / (time.monotonic() - begun), 1e6 * cpu_s / 5)
+
+    def _new_chat(self, settings: dict[str, object]) -> str:
+        url = f"{self._server.url}/v1/contexts/{uuid4()}"
+        body = json.dumps({**settings, "metadata": {"user": "ana"}}).encode()
+        urlopen(Request(url, body, {"Content-Type": "application/json"}, method="PUT")).close()
+        return url
+
+
 def main() -> int:
     kinds = {
         "node": compare_nodes,
@@ -345,6 +400,7 @@ def main() -> int:
         "cold": compare_cold_steps,
         "failover": compare_failovers,
         "vocabularies": compare_vocabularies,
+        "memory": compare_first_questions,
     }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
