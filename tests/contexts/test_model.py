@@ -170,8 +170,13 @@ class ModelComparison(RuleBasedStateMachine):
         seq = self.model.open_seq
         for _ in range(forms):
             message = self._form(rng, seq)
+            context, before = self.shard.context("c"), self.model.window[:]
+            assert context is not None
+            stable = before[: context.window.stable_count] * (context.window.stable_seq < seq)
             result, event = self.shard.append(message)
             self.model.grow(message)
+            # A marker that an earlier rewrite has left may go with the old form.
+            self.model.changed |= self.model.kept < len(stable)
             self.revision += 1
             assert event is not None and event.compacted == self.model.changed
             assert result == Appended(seq, seq, self.model.version, message.tokens, event.forced)

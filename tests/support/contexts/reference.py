@@ -611,9 +611,10 @@ class Model:
         old = [entry for entry in self.window if entry.kind == "live" and entry.seq == seq]
         rest = [entry for entry in self.window if entry not in old]
         self.changed = self.window != rest + old
-        # Calls that the message stopped from waiting wait again.
-        while old and rest and rest[-1].kind == "marker":
-            rest.pop()
+        # Calls that the message stopped from waiting wait again, also if a summary follows it.
+        position = self.window.index(old[0]) if old else 0
+        while position and rest[position - 1].kind == "marker":
+            del rest[(position := position - 1)]
         self.kept = len(rest)
         self.window = rest
         is_pinned = message.pinned or any(entry.pinned for entry in old)
