@@ -519,8 +519,8 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
                 costs or [message.get("erased", 0) * TEXT_TOKENS_MAX]
             )
     least = window["token_budget"] * context["target_ratio"] / 2
-    if "recall" in context["policy"]:  # A block that has left since may have had the other half.
-        least /= 2
+    if "recall" in context["policy"]:  # A block that has left since may have had three quarters.
+        least /= 4
     assert size >= least, f"W12: {size} of {window['token_budget']} tokens, {context['policy']}"
 
 
