@@ -30,7 +30,8 @@ def main() -> None:
         if data:
             raise
         print(f"{failure}\nGoing on with three short made-up conversations.\n", file=sys.stderr)
-        files, budgets = [SAMPLE], ["1200"]
+        files, budgets = [SAMPLE], ["2000"]
+        others.insert(0, "--model=claude-sonnet-4-5")  # Opus caches nothing so short.
     if not any(word.startswith("--budget") for word in others):
         others += [f"--budget={each}" for each in budgets]
     path = os.pathsep.join([str(ROOT / "windows"), str(install("demo"))])
