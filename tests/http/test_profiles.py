@@ -154,6 +154,8 @@ async def test_a_secret_or_too_much_is_refused_and_a_merge_makes_room(tmp_path: 
 
         assert refused.status == 422 and b"Merge some entries" in refused.body
         assert (await chats.say("small", "Hello."))["recall"]["profile"] == "no_room"
+        await chats.call("PUT", "small", {"token_budget": 8_000})
+        assert (await chats.say("small", "Hello again."))["recall"]["profile"] == "added"
         assert (await remember(chats, FACT, *range(1, 9))).status == 200
         assert await facts(chats) == [FACT]
 
@@ -207,10 +209,10 @@ async def test_h8_the_result_of_a_history_tool_is_erased_with_what_it_quotes(
             content = json.dumps({"any": content}) if tool == "read_message" else content
             seq = (await chats.say("app:new", content, "tool", tool_call_id=name))["seq"]
 
-        erased = await chats.call("DELETE", f"{source}/messages/2")
+        erased = await store.context(source.removeprefix("app:")).erase_message(2)
 
         history = str(await chats.call("GET", "app:new/messages"))
         assert "warfarin" not in history + str(await chats.call("GET", "app:new/context"))
         assert history.count("'erased': True") == 1 + (source == "app:new")
         is_listed = source == "app:new" and not is_early
-        assert erased.get("also_erased") == ([seq - 2] if is_listed else None)
+        assert erased.also_erased == ((seq - 2,) if is_listed else ())

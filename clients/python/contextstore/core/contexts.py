@@ -448,7 +448,8 @@ class ContextCalls:
             id.removeprefix(self._prefix) for id in body["forks"] if id.startswith(self._prefix)
         ]
         is_complete = body["forks_complete"] and len(forks) == len(body["forks"])
-        return Erased(body["seq"], body["version"], forks, is_complete)
+        derived = tuple(body.get("also_erased", ()))
+        return Erased(body["seq"], body["version"], forks, is_complete, derived)
 
     def delete(self, purge: bool) -> Steps[None]:
         """Delete the context. One that does not exist is deleted already."""

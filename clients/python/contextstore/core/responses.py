@@ -40,6 +40,8 @@ class Erased:
     forks_complete: bool
     """False if there may be more forks: list the contexts by the metadata field `forked_from`,
     whose value begins with the store's prefix."""
+    also_erased: tuple[int, ...] = ()
+    """The seqs of the results of history tools that quoted the message, and are erased with it."""
 
 
 @dataclass(frozen=True)

@@ -78,9 +78,10 @@ def compact_with_recall(
     window.settle()
     if candidates.incarnation != meta.incarnation:
         return compact(window, plan), skipped(candidates.skipped or "no_match")
-    has_profile = None
+    is_offered = False
     if shared is not None and shared.profile is not None and profile_block(window.items) is None:
-        has_profile = _add_profile(context, plan, shared, question_seq)
+        _add_profile(context, plan, shared, question_seq)
+        is_offered = bool(shared.profile)
     outcome, result = _compact_with_block(context, plan, candidates, question_seq)
     result = replace(result, partial=candidates.is_partial)
     if shared is None:
@@ -89,23 +90,22 @@ def compact_with_recall(
     if new := [item for item in blocks if item.origin[0] == meta.version]:
         first_seq = meta.sharing.received_seq or question_seq
         meta.sharing = replace(meta.sharing, received_in=shared.scope, received_seq=first_seq)
-    if has_profile is not None:
+    if is_offered:
         is_added = any(item.is_profile() for item in new)
         result = replace(result, profile="added" if is_added else "no_room")
     sources = {source for item in new if not item.is_profile() for source, _ in item.sources}
     return outcome, replace(result, other_contexts=tuple(sorted(sources)))
 
 
-def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> bool | None:
-    """Returns whether it has fitted; None if it is empty."""
+def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int) -> None:
+    """If it does not fit, the next question tries again: that may have a larger budget."""
     window, meta = context.window, context.meta
-    if shared.profile:
-        block = block_item(0, shared.profile, shared.profile_frame_tokens, meta.version)
-        if block.tokens <= min(_tokens_max(window, plan), plan.room(window) // PROFILE_DIVISOR):
-            window.insert_recent(with_block(window.items, block, question_seq))
-            return True
-    meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
-    return False if shared.profile else None
+    if not shared.profile:
+        meta.sharing = replace(meta.sharing, received_in=shared.scope, has_no_profile=True)
+        return
+    block = block_item(0, shared.profile, shared.profile_frame_tokens, meta.version)
+    if block.tokens <= min(_tokens_max(window, plan), plan.room(window) // PROFILE_DIVISOR):
+        window.insert_recent(with_block(window.items, block, question_seq))
 
 
 def _compact_with_block(

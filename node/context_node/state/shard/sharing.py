@@ -59,7 +59,7 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     received_seq: int = 0
     """The first question that ever got such quotes; 0 if none did."""
     has_no_profile: bool = False
-    """Whether the profile was empty at its first question, or its window had no room."""
+    """Whether the profile was empty at its first question."""
 
 
 NOT_SHARING: Final = Sharing()
