@@ -52,14 +52,20 @@ async def compared_windows(
             served = (await api.get(f"{path}/context?format={format}&explain=true")).json
             with catch_warnings(action="ignore", category=FitWarning):
                 window = fit(messages[:count], format=format, **settings)
+            for each in served.get("messages", ()):  # Only `parts` has times.
+                if "inserted_at" in each and not _has_own_time(each, messages):
+                    del each["inserted_at"]
             _check(window, served, f"{format}, {settings}, after {count} messages")
             yield window
     await api.call("DELETE", f"{path}?purge=true")
 
 
+def _has_own_time(served: Json, messages: Sequence[Json]) -> bool:
+    """Otherwise the node has set it, and the library has no clock."""
+    return isinstance(seq := served.get("seq"), int) and "inserted_at" in messages[seq - 1]
+
+
 def _check(window: FittedWindow, served: Json, where: str) -> None:
-    for message in served.get("messages", ()):
-        message.pop("inserted_at", None)  # Only `parts` has it.
     assert _json(window) == _json(Window(served)), f"another request: {where}"
     facts = served["used_tokens"], served["over_budget"], served.get("waits_for", [])
     assert (window.used_tokens, window.over_budget, window.waits_for) == facts, where
