@@ -333,10 +333,10 @@ async def test_an_unreadable_manifest_is_refused_and_keeps_all_objects(node: Nod
 async def test_rows_of_another_version_are_refused_and_not_built_on(node: NodeLife) -> None:
     destination = in_memory()
     first = await next_backup(node, destination, "a")
-    other = msgspec.structs.replace(first, versions=Versions(dictionary_sha256="other"))
+    other = msgspec.structs.replace(first, versions=Versions("9.0.0", data_format=99))
     await destination.put(catalog.manifest_path(first.id), encode_manifest(other))
 
-    with pytest.raises(BackupRefused, match="another version"):
+    with pytest.raises(BackupRefused, match=r"by release 9\.0\.0"):
         await find_backup(destination, "a")
     last = await back_up(node.service, destination)
 

@@ -13,7 +13,7 @@ from context_node.state.api.requests import Append
 from context_node.state.shard import commands
 from context_node.state.shard.commands import Compare
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageFailed
+from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import connect
 from context_windows.errors import ApiError
 from support.api.service_calls import append, message
@@ -133,7 +133,7 @@ def test_s4_an_older_version_refuses_the_data_of_a_newer_one(tmp_path: Path) -> 
         await newer.start()
         await append(newer.service, "c", "text")
         await newer.stop()
-        with pytest.raises(StorageFailed, match="feature level 2, and this one understands 1"):
+        with pytest.raises(OtherVersion, match=r"level 2\), and this is .* \(feature level 1"):
             await life(tmp_path / "n").start()
 
     run(check())

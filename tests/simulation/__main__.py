@@ -80,8 +80,8 @@ def plant_next_version(is_wanted: bool) -> None:
     """Add the next revision of the state machine to this interpreter. Runs start with the revision
     before it."""
     if is_wanted:
-        from support.contexts.next_version import NEXT_VERSION
         from support.contexts.planted import plant as plant_it
+        from support.releases.next_version import NEXT_VERSION
 
         plant_it(NEXT_VERSION)
 

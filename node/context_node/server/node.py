@@ -169,7 +169,11 @@ class Node:
 
     def _make_store(self) -> ReplicaStore:
         options = self.options
-        log = LogOptions(wal_bytes_max=options.wal_bytes_max, synchronous=options.log_synchronous)
+        log = LogOptions(
+            wal_bytes_max=options.wal_bytes_max,
+            synchronous=options.log_synchronous,
+            revision=options.revision,
+        )
         state = StateOptions(
             synchronous=options.state_synchronous,
             exclusive=options.exclusive_state,

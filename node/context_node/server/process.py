@@ -56,7 +56,7 @@ from context_node.server.options import node_options
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
+from context_node.storage.errors import DiskFull, OtherVersion, StorageCorrupt, StorageError
 from context_windows.formats.acceptance import find_rules
 
 logger = logging.getLogger("contextstore.process")
@@ -368,6 +368,8 @@ def explained_start_errors(settings: Settings) -> Iterator[None]:
         yield
     except StorageCorrupt as error:
         raise CannotStart(f"{error}. {AFTER_CORRUPTION}") from error
+    except OtherVersion as error:
+        raise CannotStart(f"{error}. Nothing was changed.") from error
     except StorageError as error:
         if isinstance(error.cause, apsw.BusyError | apsw.LockedError):
             raise CannotStart(

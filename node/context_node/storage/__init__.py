@@ -7,7 +7,7 @@
     log.commit()                                # durable now; raises `StorageError`
     state.flush(changes)                        # durable after `state.checkpoint()`
 
-`data_directory` knows the files. `log` has the entries of Raft, `databases` their effects. Only
-`sqlite` opens databases, and only `disk` uses the file system besides SQLite, so that tests can cut
-the power.
+`data_directory` knows the files. `log` has the entries of Raft, `databases` their effects, and
+`migrations` their formats. Only `sqlite` opens databases, and only `disk` uses the file system
+besides SQLite, so that tests can cut the power.
 """

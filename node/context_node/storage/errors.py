@@ -39,6 +39,15 @@ class StorageFailed(_OperationFailed):
     """The disk or file cannot be trusted (I/O error), or its lock is held elsewhere."""
 
 
+class OtherVersion(StorageError):
+    """A database is too old or too new for this release, and was not changed."""
+
+    def __init__(self, path: str, cause: str) -> None:
+        super().__init__(f"{path} {cause}")
+        self.path = path
+        self.cause = cause
+
+
 class StorageCorrupt(Unavailable, StorageError):
     """A file does not hold what was written to it. A request that needs the data ends with this
     error, whose `message` names no path."""

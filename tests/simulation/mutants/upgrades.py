@@ -1,7 +1,7 @@
 """Planted bugs of clusters with two versions. Each mutant also adds the next version."""
 
-from support.contexts.next_version import NEXT_VERSION
 from support.contexts.planted import Mutant
+from support.releases.next_version import NEXT_VERSION
 
 CLUSTER_STATE = "context_node.state.shard.cluster_state"
 REPLICA = "context_node.cluster.replication.replica"

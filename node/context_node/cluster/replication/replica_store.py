@@ -125,19 +125,12 @@ class ReplicaStore:
 
     def check(self, log: LogStore, recovered: dict[int, RecoveredShard]) -> None:
         """Check that the data fits this node. Raises `StorageFailed` for another number of shards,
-        which can never change, or a feature level that this version does not understand."""
+        which can never change."""
         count = log.notes.shards
         if recovered and count != self.shards.count:
             what = (
                 f"it holds {count} shards, not {self.shards.count}; the number of shards never"
                 " changes"
-            )
-            raise StorageFailed(self.directory.path, "start", what)
-        level, revision = log.notes.level, self._options.revision
-        if level > revision:
-            what = (
-                f"its log needs a version of feature level {level}, and this one understands"
-                f" {revision}; start a newer version"
             )
             raise StorageFailed(self.directory.path, "start", what)
 

@@ -8,6 +8,9 @@ from contextlib import contextmanager
 
 import asyncpg  # type: ignore[import-untyped]
 
+from context_node.jobs.archive import schema as sql
+from context_node.storage.migrations import both_versions
+
 
 class ArchiveError(Exception):
     """A request to the archive failed. `cause` is one word for metrics; the message is for
@@ -36,6 +39,18 @@ class MessagesMissing(ArchiveError):
             " backup?",
         )
         self.held = held
+
+
+def check_version(meta: Mapping[str, str], schema: str) -> int:
+    """The number of migrations that an archive with these rows of `meta` has had. Raises
+    `ArchiveError` if this release cannot use it."""
+    found, own, release = int(meta.get("version", 0)), len(sql.MIGRATIONS), meta.get("release")
+    text = f"schema {schema} {both_versions(release, 'archive version', found, own)}"
+    if found > own:
+        raise ArchiveError("newer_schema", f"{text}: run that release or a later one")
+    if found and release is None:
+        raise ArchiveError("foreign", f"{text}: give another archive_schema")
+    return found
 
 
 @contextmanager

@@ -14,9 +14,16 @@ from typing import Any
 import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
+from context_node import __version__
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
-from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing, archive_errors
+from context_node.jobs.archive.errors import (
+    ArchiveError,
+    Fenced,
+    MessagesMissing,
+    archive_errors,
+    check_version,
+)
 from context_node.jobs.archive.rows import (
     ArchivedContext,
     ArchivedMessage,
@@ -147,13 +154,7 @@ class Postgres:
             await connection.execute(self._sql(sql.MAKE_META))
         held = dict(await connection.fetch(self._sql(sql.META)))
         self._check_owner(held.get("cluster_id", cluster_id), schema, cluster_id)
-        version = int(held.get("version", 0))
-        if version > len(sql.MIGRATIONS):
-            raise ArchiveError(
-                "newer_schema",
-                f"schema {schema} has version {version}, but this node only knows"
-                f" {len(sql.MIGRATIONS)}: run a newer version",
-            )
+        version = check_version(held, schema)
         for migration in sql.MIGRATIONS[version:]:
             await connection.execute(self._sql(migration))
         archive_id: str = held.get("archive_id") or uuid.uuid4().hex
@@ -161,6 +162,7 @@ class Postgres:
             meta = [
                 ("cluster_id", cluster_id),
                 ("version", str(len(sql.MIGRATIONS))),
+                ("release", __version__),
                 ("archive_id", archive_id),
             ]
             await connection.executemany(self._sql(sql.PUT_META), meta)

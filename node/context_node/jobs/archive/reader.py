@@ -15,7 +15,7 @@ import msgspec
 
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
-from context_node.jobs.archive.errors import ArchiveError, archive_errors
+from context_node.jobs.archive.errors import ArchiveError, archive_errors, check_version
 from context_node.jobs.archive.postgres import PostgresOptions
 from context_node.jobs.archive.rows import read_messages, verified
 from context_node.state.api.patched_metadata import PatchedRow
@@ -91,13 +91,7 @@ class ArchiveReader:
             )
         meta = dict(await self._rows(sql.META))
         self.cluster_id = meta.get("cluster_id", "")
-        version = int(meta.get("version", 0))
-        if version > len(sql.MIGRATIONS):
-            raise ArchiveError(
-                "newer_schema",
-                f"schema {options.schema} has version {version}, but this program only knows"
-                f" {len(sql.MIGRATIONS)}: use a newer one",
-            )
+        check_version(meta, options.schema)
 
     async def close(self) -> None:
         """Close all connections."""

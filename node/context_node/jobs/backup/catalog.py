@@ -30,7 +30,6 @@ from context_node.jobs.backup.format import (
     Manifest,
     Restored,
     StoredObject,
-    check_versions,
     decode_manifest,
 )
 from context_node.jobs.backup.layers import OBJECTS, read_object
@@ -205,7 +204,6 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
     if entry.manifest is None:
         assert entry.problem is not None
         raise type(entry.problem)(f"Backup {entry.name} cannot be read: {entry.problem}")
-    check_versions(entry.manifest.versions, f"Backup {entry.name}")
     return entry.manifest
 
 

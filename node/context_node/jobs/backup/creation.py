@@ -26,6 +26,7 @@ from context_node.jobs.backup.catalog import Entry, absent_objects, list_entries
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
 from context_node.jobs.backup.format import (
+    OWN_VERSIONS,
     BackupBatch,
     BackupCursor,
     CorruptFile,
@@ -119,14 +120,14 @@ class Creation:
         object_bytes: int = OBJECT_BYTES,
     ) -> None:
         """Raises `BackupRefused` for an invalid name, and for rows of another version."""
-        check_versions(origin.versions, "The cluster")
+        check_versions(origin.versions, "The cluster's data")
         backup_id = catalog.new_id(origin.now_ms, name)
         self._manifest = Manifest(
             id=backup_id,
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
             restored=origin.restored,
-            versions=origin.versions,
+            versions=OWN_VERSIONS,
             started_at_ms=origin.now_ms,
             warnings=list(warnings),
             shards=[ShardBackup()] * origin.shards,
@@ -196,7 +197,7 @@ class Creation:
             if (
                 one is not None
                 and (one.cluster_id, len(one.shards)) == (own.cluster_id, len(own.shards))
-                and one.versions == own.versions
+                and one.versions.data_format == own.versions.data_format
                 and not one.warnings
             ):
                 found.append(one)

@@ -16,19 +16,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from context_node import __version__
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.file_state import HeldFile
 from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRow
-from context_node.storage.databases.tables import FORMAT_VERSION
-from context_windows.messages.dictionary import DICTIONARY
+from context_node.storage.migrations import DATA_FORMAT, FIRST_FORMAT, both_versions
 from context_windows.window.ranges import Range
-
-FORMAT: Final = 1
-"""The version of manifests and objects."""
-
-DICTIONARY_SHA256: Final = sha256(DICTIONARY).hexdigest()
 
 PackedMessage = tuple[int, bytes]
 """(seq, the message as `packing.pack` returns it)."""
@@ -92,12 +87,15 @@ class ShardBackup(msgspec.Struct, frozen=True):
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """What a reader of the rows must understand."""
+    """The writer of some rows, and what their reader must understand."""
 
-    state_format: int = FORMAT_VERSION
-    feature_level: int = NEWEST
-    dictionary_sha256: str = DICTIONARY_SHA256
-    """Of the dictionary that packed messages need."""
+    release: str = ""
+    data_format: int = FIRST_FORMAT - 1
+    """See `storage/migrations.py`. The defaults are those of a development version."""
+    feature_level: int = 1
+
+
+OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -166,46 +164,49 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Envelope(msgspec.Struct):
+    """With `_Stamp`, it must stay as it is: every release reads the versions of every backup."""
+
     format: int
     sha256: str
     """Of the format, a colon, and `manifest` as it stands in the file."""
     manifest: msgspec.Raw
 
 
+class _Stamp(msgspec.Struct):
+    versions: Versions
+
+
 def encode_manifest(manifest: Manifest) -> bytes:
     """The content of its file."""
     body = msgspec.json.encode(manifest)
-    return msgspec.json.encode(_Envelope(FORMAT, _hash(FORMAT, body), msgspec.Raw(body)))
+    number = manifest.versions.data_format
+    return msgspec.json.encode(_Envelope(number, _hash(number, body), msgspec.Raw(body)))
 
 
 def decode_manifest(data: bytes, path: str) -> Manifest:
-    """Parse the file at `path`. Raises `BackupDamaged`, and `BackupRefused` for another format."""
+    """Parse the file at `path`. Raises `BackupDamaged`, and as `check_versions`."""
     try:
         envelope = msgspec.json.decode(data, type=_Envelope)
         if envelope.sha256 != _hash(envelope.format, bytes(envelope.manifest)):
             raise BackupDamaged(f"{path} does not match its hash.")
-        if envelope.format != FORMAT:
-            raise BackupRefused(
-                f"{path} has format {envelope.format}, and this version reads {FORMAT}; use the"
-                " version that made the backup."
-            )
+        check_versions(msgspec.json.decode(envelope.manifest, type=_Stamp).versions, path)
         return msgspec.json.decode(envelope.manifest, type=Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise BackupDamaged(f"{path} is not a manifest: {error}.") from error
 
 
 def check_versions(versions: Versions, what: str) -> None:
-    """Raises `BackupRefused` unless this version understands the rows of `what`."""
-    own = Versions()
-    if (
-        versions.state_format != own.state_format
-        or versions.dictionary_sha256 != own.dictionary_sha256
-        or versions.feature_level > own.feature_level
-    ):
-        raise BackupRefused(
-            f"{what} has rows of another version (state format {versions.state_format}, feature"
-            f" level {versions.feature_level}); run the command with that version."
-        )
+    """Raises `BackupRefused` unless this release reads the rows of `what`. It reads those of all
+    earlier releases."""
+    if not FIRST_FORMAT <= versions.data_format <= DATA_FORMAT:
+        numbers = "data format", versions.data_format, DATA_FORMAT
+    elif versions.feature_level > NEWEST:
+        numbers = "feature level", versions.feature_level, NEWEST
+    else:
+        return
+    raise BackupRefused(
+        f"{what} {both_versions(versions.release, *numbers)}. Run the command with that version."
+    )
 
 
 class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -18,6 +18,7 @@ import msgspec
 
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.format import (
+    OWN_VERSIONS,
     BackupBatch,
     BackupCursor,
     Header,
@@ -368,7 +369,7 @@ class Origin(msgspec.Struct, frozen=True):
     cluster_id: str
     shards: int
     now_ms: int
-    versions: Versions = Versions()
+    versions: Versions = OWN_VERSIONS
     restored: Restored | None = None
 
 

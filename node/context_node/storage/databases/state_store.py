@@ -62,6 +62,7 @@ from context_node.storage.errors import (
     StorageFailed,
     storage_error,
 )
+from context_node.storage.migrations import DATA_FORMAT, STATE_SCRIPTS, migrate, note_format
 from context_node.storage.sqlite import (
     CACHE_BYTES_MIN,
     PAGE_BYTES,
@@ -122,9 +123,9 @@ class StateStore:
     """An open state database."""
 
     def __init__(self, path: str, shard: int, options: StateOptions = StateOptions()) -> None:
-        """Open the database of `shard` at `path`, or create an empty one.
+        """Open and migrate the database of `shard` at `path`, or create an empty one.
 
-        Raises `StorageError`, also for another shard's file or a format that this version does not
+        Raises `StorageError`, also for another shard's file or a format that this release does not
         read.
         """
         self.path = path
@@ -479,15 +480,13 @@ class StateStore:
         if self._execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
             with self._transaction(self._database):
                 self._execute(sql.SCHEMA)
-                self._database.executemany(
-                    sql.PUT_META, [("format", sql.FORMAT_VERSION), ("shard", self.shard)]
-                )
+                self._execute(sql.PUT_META, ("shard", self.shard))
+                note_format(self._database, STATE_SCRIPTS)
                 self._put_applied(NOTHING_APPLIED)
         meta = sql.read_meta(self._database)
-        if meta["format"] != sql.FORMAT_VERSION:
-            raise StorageFailed(
-                self.path, "open", f"state format {meta['format']} is not {sql.FORMAT_VERSION}"
-            )
+        if meta["format"] != DATA_FORMAT:
+            with self._transaction(self._database):
+                migrate(self._database, self.path, meta, STATE_SCRIPTS)
         if meta["shard"] != self.shard:
             raise StorageFailed(
                 self.path, "open", f"it holds shard {meta['shard']}, not {self.shard}"

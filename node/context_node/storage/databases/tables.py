@@ -21,8 +21,6 @@ from context_node.storage.databases.packing import CHECKSUM_BYTES
 from context_node.storage.databases.rows import Applied, ContextRow
 from context_node.storage.databases.search_index import BLOCK_ROWS
 
-FORMAT_VERSION: Final = 1
-
 _LIST: Final = """INSERT INTO listings
     SELECT value, new.status, new.last_message_at, new.id FROM json_each(new.terms);"""
 _UNLIST: Final = """DELETE FROM listings WHERE term IN (SELECT value FROM json_each(old.terms))

@@ -17,6 +17,7 @@ from typing import Final
 import apsw
 
 from context_node import _native
+from context_node.state.shard.commands import NEWEST
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.errors import (
     StorageCorrupt,
@@ -49,6 +50,8 @@ class LogOptions:
     """FULL: the store, not SQLite, syncs each commit. Other values exist for the test that shows
     the loss."""
     disk: DiskAccess = REAL_DISK
+    revision: int = NEWEST
+    """The highest feature level of a log that may be opened."""
 
 
 LOG_OPTIONS: Final = LogOptions()

@@ -15,9 +15,9 @@ import apsw
 import msgspec
 
 from context_node.storage.disk import DiskAccess, with_checksum, without_checksum
-from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_file import LogFile, LogOptions
-from context_node.storage.log.records import FORMAT_VERSION, SCHEMA, LogIdentity
+from context_node.storage.log.records import SCHEMA, LogIdentity
+from context_node.storage.migrations import LOG_SCRIPTS, migrate, note_format, other_version
 
 STARTS_MAX = 16
 """Number of starts that are remembered."""
@@ -38,15 +38,15 @@ class LogNotes:
     """
 
     def __init__(self, path: str, identity_if_new: LogIdentity, options: LogOptions) -> None:
-        """Open the log file and read the metadata. Raises `StorageError`, also for an unknown
-        format."""
-        self._disk = options.disk
+        """Open the log file and read the metadata. Raises `StorageError`, also for a log of
+        another release."""
+        self._disk, self._revision = options.disk, options.revision
         self.file = LogFile(
             path, options, lambda database: self._read(database, path, identity_if_new)
         )
 
     def _read(self, database: apsw.Connection, path: str, identity_if_new: LogIdentity) -> None:
-        notes = _first_commit(database, path, identity_if_new)
+        notes = _first_commit(database, path, identity_if_new, self._revision)
         self.boot: int = notes["boot"]
         self.identity = LogIdentity(notes["store_uuid"], notes["cluster_id"], notes["created_ms"])
         self.was_clean = "scrubbed" in notes
@@ -149,19 +149,18 @@ def write_identity(log_path: str, disk: DiskAccess, member: MemberIdentity) -> N
 
 
 def _first_commit(
-    database: apsw.Connection, path: str, identity_if_new: LogIdentity
+    database: apsw.Connection, path: str, identity_if_new: LogIdentity, revision: int
 ) -> dict[str, Any]:
-    """Create missing tables and count this start. Once synced, this commit makes recovered data
-    durable (P9).
+    """Create or migrate the tables and count this start. Once synced, this commit makes recovered
+    data durable (P9).
 
-    Returns the rows of `meta`, with `scrubbed` as the last run left it. Raises `StorageFailed` for
-    an unknown format.
+    Returns the rows of `meta`, with `scrubbed` as the last run left it. Raises `OtherVersion`.
     """
     database.execute("BEGIN IMMEDIATE")
     if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
         database.execute(SCHEMA)
+        note_format(database, LOG_SCRIPTS)
         new = {
-            "format": FORMAT_VERSION,
             "store_uuid": identity_if_new.store_uuid,
             "cluster_id": identity_if_new.cluster_id,
             "created_ms": identity_if_new.created_ms,
@@ -173,10 +172,10 @@ def _first_commit(
     meta: dict[str, Any] = {
         str(key): value for key, value in database.execute("SELECT key, value FROM meta")
     }
-    if meta.get("format") != FORMAT_VERSION:
-        raise StorageFailed(
-            path, "open", f"log format {meta.get('format')} is not {FORMAT_VERSION}"
-        )
+    if (level := meta.get("level") or 1) > revision:
+        raise other_version(path, meta, "feature level", level, revision)
+    migrate(database, path, meta, LOG_SCRIPTS)
+    note_format(database, LOG_SCRIPTS)  # The release may be new although the format is not.
     # How this run will end is not known yet.
     database.execute("DELETE FROM meta WHERE key='scrubbed'")
     database.execute("COMMIT")

@@ -25,8 +25,6 @@ from typing import Final
 
 from context_node.raft import HardState, RecordBounds, record_bounds, unpack_log_record
 
-FORMAT_VERSION = 1
-
 ShardRecord = tuple[int, bytes]
 """(shard, record) to append. A plain tuple, because every append has one."""
 

@@ -24,7 +24,7 @@ from context_node.storage.databases.rows import machine_record
 from context_node.storage.databases.snapshots import remove_database
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.errors import StorageCorrupt, StorageError
+from context_node.storage.errors import OtherVersion, StorageCorrupt, StorageError
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import read_identity
 from context_node.storage.log.records import RAFT_RECORDS, LogIdentity, RecoveredShard
@@ -284,16 +284,18 @@ def _read_log(directory: Directory, copy: Path) -> None:
     for suffixes in _ATTEMPTS:
         if not _copy(directory.path / "log.db", copy, suffixes):
             continue
-        with (
-            suppress(StorageError),
-            closing(LogStore(str(copy), LogIdentity("", "", 0), RAFT_RECORDS)) as log,
-        ):
-            if log.notes.shards is not None:
-                directory.replicas = log.recover()
-                directory.cluster_id = log.notes.identity.cluster_id
-                directory.shards = log.notes.shards
-                directory.has_whole_log = suffixes is _ATTEMPTS[0]
-                break
+        try:
+            with closing(LogStore(str(copy), LogIdentity("", "", 0), RAFT_RECORDS)) as log:
+                if log.notes.shards is not None:
+                    directory.replicas = log.recover()
+                    directory.cluster_id = log.notes.identity.cluster_id
+                    directory.shards = log.notes.shards
+                    directory.has_whole_log = suffixes is _ATTEMPTS[0]
+                    break
+        except OtherVersion as error:
+            raise BackupRefused(f"{directory.path} {error.cause}.") from None
+        except StorageError:
+            continue
     remove_database(str(copy), REAL_DISK)
 
 

@@ -1,21 +1,29 @@
-"""A rolling upgrade between two versions with different state machines. Replicas stay
-byte-identical. The upgrade can be reverted until it is finalized; after that, nodes of the old
-version are refused."""
+"""Upgrades to a version with another state machine and other tables. Replicas stay identical. The
+upgrade can be reverted until it is finalized; after that, nodes of the old version are refused."""
 
 import json
+import shutil
+import signal
+import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
 
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.migrations import DATA_FORMAT
+from context_node.storage.sqlite import connect
 from support.api.cluster_calls import call
-from support.contexts import next_version
+from support.archive.postgres import postgres_server
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import COMMAND, FAST, RunningNode, run_command, running_process
+from support.releases import next_version
+from support.releases.frozen import assert_reads, releases
 
 NEXT = (sys.executable, next_version.__file__)
 NAMES = ("n1", "n2", "n3")
@@ -190,6 +198,54 @@ def read_messages(node: RunningNode, name: str) -> list[dict[str, object]]:
             return found
 
 
+def formats_in(data: Path) -> list[int]:
+    """The format of each database of a stopped node, the lowest first. It reads copies."""
+    found = []
+    with tempfile.TemporaryDirectory() as folder:
+        for path in shutil.copytree(data, Path(folder, "data")).rglob("*.db"):
+            with closing(connect(str(path), REAL_DISK)) as database:
+                found.append(database.execute("SELECT value FROM meta WHERE key='format'").get)
+    return sorted(found)
+
+
+def single_node(version: tuple[str, ...], data: Path) -> list[str]:
+    return [*version, "dev", "--port", "0", "--shards", "2", "--data-dir", str(data)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", [COMMAND, NEXT], ids=["old", "next"])
+def test_b5_a_kill_during_a_migration_loses_nothing(then: tuple[str, ...], tmp_path: Path) -> None:
+    """The log and three state databases are migrated one by one. Each start gets one further."""
+    release = releases()[-1]
+    data, old = release.unpack("data", tmp_path), release.json("formats")["data_format"]
+    # Without other nodes, the upgrade is finalized just after the log has been migrated.
+    kills = (1, 2, 2, 2) if then == NEXT else (1,)
+    for done, script in enumerate(kills):
+        kill = {next_version.KILL_AT: str(script)}
+        with running_process(single_node(NEXT, data), ready=False, cwd=None, **kill) as killed:
+            assert killed.wait_end() == -signal.SIGKILL
+        assert formats_in(data) == [old] * (4 - done) + [DATA_FORMAT + 1] * done
+
+    with postgres_server() as postgres:
+        release.load_archive(postgres.dsn)
+        words = single_node(then, data)
+        with running_process(words, CONTEXTSTORE_ARCHIVE_POSTGRES=postgres.dsn) as node:
+            assert_reads(node.url, release.json("reads"))
+
+
+@pytest.mark.slow
+def test_b5_the_next_version_restores_the_old_backup(tmp_path: Path) -> None:
+    release = releases()[-1]
+    backup = str(release.unpack("backup", tmp_path))
+    with running_process(single_node(NEXT, tmp_path / "data")) as node:
+        subprocess.run([*NEXT, "backup", "restore", backup, "--url", node.url], check=True)
+
+        assert_reads(node.url, release.restored_reads())
+        # The old command knows that it cannot read these rows.
+        done = run_command("backup", "create", backup, "--url", node.url)
+        assert (done.returncode, f"format {DATA_FORMAT + 1}" in done.stderr.decode()) == (2, True)
+
+
 @pytest.mark.slow
 def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) -> None:
     compared = 0
@@ -202,6 +258,14 @@ def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) 
             compared += assert_identical(fleet)
         code, text = fleet.run("finalize")
         assert (code, "n3" in text) == (1, True), text
+        # The last old node loses its replicas, and gets snapshots of the new format.
+        fleet.stop("n3")
+        for path in (tmp_path / "n3").glob("state/*"):
+            path.unlink()
+        fleet.start("n3", COMMAND)
+        wait_until(lambda: str(fleet.nodes["n3"].errors).count("migrating") >= 5, "snapshots", 60.0)
+        fleet.wait_whole()
+        compared += assert_identical(fleet)
         # A node can go back to the old version until the upgrade is finalized.
         fleet.replace("n2", COMMAND)
         writers.wait_for_more()
@@ -237,9 +301,10 @@ def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) 
 
         # Nodes of the old version are refused now, with their own data and as new nodes.
         fleet.stop("n3")
+        assert formats_in(tmp_path / "n3") == [DATA_FORMAT + 1] * 6
         with running_process(fleet.words("n3", fleet.ports["n3"], COMMAND), ready=False) as old:
             assert old.wait_end() == 2
-            assert "needs a version of feature level 2" in "".join(old.errors)
+            assert "(feature level 2)" in "".join(old.errors)
         with running_process(fleet.words("n4", free_port(), COMMAND), ready=False) as newcomer:
             assert newcomer.wait_end() != 0
             assert "the cluster is at level 2" in "".join(newcomer.errors)

@@ -1,10 +1,11 @@
 """Simulates the next version of Context Store for tests of upgrades, by planting a second revision
-of the state machine into the current source.
+of the state machine and a migration into the current source.
 
-The revision follows the rules in `contexts/shard/commands.py`: it adds a new command type, which is
+The revision follows the rules in `state/shard/commands.py`: it adds a new command type, which is
 proposed only from its feature level on. Its appends add a member to each message, so that histories
-and digests show which revision applied them. Run as a program, this module is the `contextstore`
-command of the next version.
+and digests show which revision applied them. The migration copies the table of messages into one
+with another column, and adds a column to the log. Run as a program, this module is the
+`contextstore` command of the next version.
 """
 
 import sys
@@ -18,10 +19,51 @@ from support.contexts.planted import Mutant, plant
 MEMBER = "written_as"
 """The message member that only the next version writes."""
 
+KILL_AT = "KILL_AT_SCRIPT"
+"""A variable: the process kills itself after so many scripts of migrations, before the commit."""
+
+_COPY = """
+    CREATE TABLE copied(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL{});
+    INSERT INTO copied(row_id, packed) SELECT row_id, packed FROM messages;
+    DROP TABLE messages;
+    ALTER TABLE copied RENAME TO messages;"""
+_COLUMN = "origin TEXT"
+_MIGRATION = f"""Migration(
+    log=Scripts("ALTER TABLE shards ADD COLUMN {_COLUMN}", "ALTER TABLE shards DROP COLUMN origin"),
+    state=Scripts({_COPY.format(f", {_COLUMN}")!r}, {_COPY.format("")!r}),
+)"""
+_MIGRATIONS, _TABLES = "context_node.storage.migrations", "context_node.storage.databases.tables"
+_NEXT_FORMAT = (
+    (_MIGRATIONS, "Sequence[Migration]] = ()", f"Sequence[Migration]] = ({_MIGRATION},)"),
+    (
+        _MIGRATIONS,
+        "        database.execute(str(script))\n",
+        "        database.execute(str(script))\n"
+        "        import os\n"
+        "        migrate.scripts = getattr(migrate, 'scripts', 0) + 1\n"
+        f"        if migrate.scripts == int(os.environ.get('{KILL_AT}', 0)):\n"
+        "            database.cache_flush()\n"
+        "            os.kill(os.getpid(), 9)\n",
+    ),
+    (_TABLES, "packed BLOB NOT NULL);", f"packed BLOB NOT NULL, {_COLUMN});"),
+    (_TABLES, "INTO messages VALUES(?,?)", "INTO messages VALUES(?,?,'next')"),
+    (
+        "context_node.storage.log.records",
+        "flushed_batch INTEGER NOT NULL);",
+        f"flushed_batch INTEGER NOT NULL, {_COLUMN});",
+    ),
+    (
+        "context_node.storage.log.log_store",
+        "shards VALUES(?,?,?,?,?,?,?,?,?,?)",
+        "shards VALUES(?,?,?,?,?,?,?,?,?,?,'next')",
+    ),
+)
+
 NEXT_VERSION = Mutant(
     "a second revision of the state machine",
     "S4",
     (
+        *_NEXT_FORMAT,
         ("context_node.state.shard.commands", "NEWEST: Final = 1\n", "NEWEST: Final = 2\n"),
         (
             "context_node.state.shard.commands",

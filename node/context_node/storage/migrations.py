@@ -1,0 +1,104 @@
+"""The number of the data format, and the migrations between its versions.
+
+One number covers the tables of the log and of the state databases, and the records in them, in
+backups and in the archive. To change any of these, add a `Migration`, which raises the number.
+`tests/releases` fails otherwise.
+
+- A database is migrated when it is opened, in one transaction. After a kill it has either format.
+- It keeps the `down` scripts of its format, so an earlier release can undo what it does not know.
+  That lets a node go back until the upgrade is finalized, and lets a node that is not upgraded yet
+  install the snapshot of one that is.
+- Backups and the archive keep old records for good. So a record only gains fields, at its end and
+  with defaults. They get other values only at a new feature level (`state/shard/commands.py`).
+"""
+
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import apsw
+
+from context_node import __version__
+from context_node.storage.errors import OtherVersion
+
+logger = logging.getLogger("contextstore.node")
+
+
+@dataclass(frozen=True, slots=True)
+class Scripts:
+    """SQL that gives one kind of database the new format, and SQL that undoes it."""
+
+    up: str = ""
+    down: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Migration:
+    """The step from one format to the next. It has no scripts if only records change."""
+
+    log: Scripts = Scripts()
+    state: Scripts = Scripts()
+
+
+MIGRATIONS: Final[Sequence[Migration]] = ()
+"""The oldest first. A released one never changes."""
+
+FIRST_FORMAT: Final = 2
+"""The format of release 0.1. Development versions wrote format 1, in shapes that differed."""
+
+DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
+"""The format that this release writes."""
+
+LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]
+STATE_SCRIPTS: Final = [migration.state for migration in MIGRATIONS]
+
+
+def note_format(database: apsw.Connection, scripts: Sequence[Scripts]) -> None:
+    """Record in the table `meta` that a database has `DATA_FORMAT`, and how to undo each step."""
+    database.execute("DELETE FROM meta WHERE key GLOB 'down/*'")
+    downs = [(f"down/{number}", each.down) for number, each in enumerate(scripts, FIRST_FORMAT + 1)]
+    rows = [("format", DATA_FORMAT), ("release", __version__), *downs]
+    database.executemany("INSERT OR REPLACE INTO meta VALUES(?,?)", rows)
+
+
+def migrate(
+    database: apsw.Connection, path: str, meta: Mapping[str, Any], scripts: Sequence[Scripts]
+) -> None:
+    """Give a database `DATA_FORMAT`, within the caller's transaction. `meta` has the rows of its
+    table of that name. Raises `OtherVersion` before any change, and `apsw.Error`."""
+    found: int = meta["format"]
+    if found == DATA_FORMAT:
+        return
+    steps = [meta.get(f"down/{number}") for number in range(found, DATA_FORMAT, -1)]
+    if found < FIRST_FORMAT or None in steps:
+        raise other_version(path, meta, "data format", found, DATA_FORMAT)
+    steps += [each.up for each in scripts[found - FIRST_FORMAT :]]
+    logger.info(
+        "migrating %s from data format %d to %d",
+        path,
+        found,
+        DATA_FORMAT,
+        extra={"event": "data_migrating"},
+    )
+    for script in steps:
+        database.execute(str(script))
+    note_format(database, scripts)
+
+
+def other_version(
+    path: str, meta: Mapping[str, Any], what: str, found: int, own: int
+) -> OtherVersion:
+    """The error for a database whose number `what` is `found`, where this release has `own`."""
+    remedy = (
+        "Start that release or a later one, or restore an earlier backup into a new directory"
+        if found > own
+        else "Export the conversations with that version, and import them into a new directory"
+    )
+    return OtherVersion(path, f"{both_versions(meta.get('release'), what, found, own)}. {remedy}")
+
+
+def both_versions(release: str | None, what: str, found: int, own: int) -> str:
+    """Part of a sentence that names the writer of some data and this release."""
+    writer = f"release {release}" if release else "a development version before 0.1"
+    return f"was written by {writer} ({what} {found}), and this is {__version__} ({what} {own})"

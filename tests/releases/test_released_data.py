@@ -1,0 +1,206 @@
+"""This version opens the volumes, backups and archives of all releases, and refuses others.
+
+Each folder here has the data of a release, and never changes. CONTRIBUTING.md says how to add one.
+"""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from context_node import __version__
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.migrations import DATA_FORMAT
+from context_node.storage.sqlite import connect
+from support.api.cluster_calls import send
+from support.archive.archive_calls import query
+from support.archive.postgres import postgres_server
+from support.gateway.gateways import running_gateway
+from support.gateway.model_server import running_model
+from support.nodes.processes import run_command, running_node
+from support.releases import next_version
+from support.releases.formats import broken_rules
+from support.releases.frozen import RELEASES, Release, assert_reads, releases
+
+FIRST = Release(RELEASES / "0.1")
+TRANSIENT = {"pending_deletions", "pending_file_deletions"}
+ONLY_WITH_A_BUCKET = {"file_objects"}
+
+
+@pytest.fixture(params=releases(), ids=lambda release: release.folder.name)
+def release(request: pytest.FixtureRequest) -> Release:
+    assert isinstance(request.param, Release)
+    return request.param
+
+
+@pytest.fixture
+def dsn(release: Release) -> Iterator[str]:
+    with postgres_server() as postgres:
+        release.load_archive(postgres.dsn)
+        yield postgres.dsn
+
+
+def files_in(folder: Path) -> dict[Path, bytes]:
+    found = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return {path: content for path, content in found.items() if content}
+
+
+def test_the_data_of_this_release_is_frozen() -> None:
+    assert (RELEASES / ".".join(__version__.split(".")[:2])).is_dir()
+
+
+def test_b5_a_volume_opens_with_its_archive(release: Release, dsn: str, tmp_path: Path) -> None:
+    data = release.unpack("data", tmp_path)
+    with running_node(data, "--shards", "2", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
+        assert_reads(node.url, release.json("reads"))
+        delta = {"id": "growing", "changes": [{"path": ["content"], "text": " here."}]}
+        version = send(f"{node.url}/v1/contexts/edited")["version"]
+        send(f"{node.url}/v1/contexts/edited/deltas", "POST", {**delta, "base_version": version})
+        with running_model() as model, running_gateway(node.url, model.url) as gateway:
+            assert_reads(gateway.url, shown := release.json("gateway"))
+            last = next(iter(shown.values()))["id"]
+            assert gateway.post("And now?", previous_response_id=last, user="ana").is_success
+            assert model.said()[0] == ("user", "My name is Ana.")
+        assert node.stop() == 0
+
+    filled = set()
+    for path in data.glob("state/*.db"):
+        with closing(connect(str(path), REAL_DISK)) as database:
+            tables = set(database.execute("SELECT name FROM sqlite_schema WHERE type='table'").get)
+            filled |= {name for name in tables if database.execute(f"SELECT 1 FROM {name}").get}
+    released = {name for name in tables if f"TABLE {name}(" in str(release.json("formats"))}
+    assert released - filled <= TRANSIENT | ONLY_WITH_A_BUCKET
+
+
+def test_b5_a_backup_is_restored(release: Release, tmp_path: Path) -> None:
+    backup = release.unpack("backup", tmp_path)
+    with running_node(tmp_path / "data", "--shards", "3") as node:
+        done = run_command("backup", "restore", str(backup), "--url", node.url)
+
+        assert done.returncode == 0, done.stderr
+        assert_reads(node.url, release.restored_reads())
+
+
+def test_b5_an_archive_is_restored(release: Release, dsn: str, tmp_path: Path) -> None:
+    tables = query(dsn, "SELECT tablename FROM pg_tables WHERE schemaname='contextstore'")
+    assert all(query(dsn, f"SELECT FROM contextstore.{name} LIMIT 1") for (name,) in tables)
+    reads = release.restored_reads()
+    for path in [path for path in reads if "at_version" in path or "explain" in path]:
+        del reads[path]  # The archive has no earlier windows.
+    with running_node(tmp_path / "data", "--shards", "3") as node:
+        done = run_command(
+            "archive", "restore", "--url", node.url, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
+        )
+
+        assert done.returncode == 0, done.stderr
+        assert_reads(node.url, reads)
+
+
+def test_b5_every_change_of_a_table_or_record_has_a_migration(release: Release) -> None:
+    assert broken_rules(release.json("formats")) == []
+
+
+TABLES, ROWS = "context_node.storage.databases.tables", "context_node.storage.databases.rows"
+NEW_COLUMN = (
+    TABLES,
+    "pending_deletions(ordinal INTEGER PRIMARY KEY)",
+    "pending_deletions(ordinal)",
+)
+NEW_FIELD = (ROWS, "int] = {}\n\n\n_machines", "int] = {}\n    more: int = 0\n\n\n_machines")
+FIELD_BETWEEN = (ROWS, "    reached_ms: int = 0\n", "    more: int = 0\n    reached_ms: int = 0\n")
+NEXT = next_version.NEXT_VERSION.edits
+NO_DOWN = [(module, old, new.replace("DROP COLUMN", "ADD COLUMN x")) for module, old, new in NEXT]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("edits", "problem"),
+    [
+        ([NEW_COLUMN], "No migration gives pending_deletions of the state database this shape"),
+        ([NEW_FIELD], "The record MachineRecord next_ordinal… has changed"),
+        ([*NEXT, NEW_COLUMN], "No migration gives pending_deletions"),
+        ([*NEXT, FIELD_BETWEEN], "may only gain fields, at its end"),
+        (NO_DOWN, "The `down` scripts do not restore"),
+        ([*NEXT, NEW_FIELD], None),
+    ],
+)
+def test_a_change_without_a_migration_is_found(edits: list[object], problem: str | None) -> None:
+    code = f"""if True:
+        from support.contexts.planted import Mutant, plant
+        plant(Mutant("", "", {edits!r}))
+        from support.releases import formats, frozen
+        print(*formats.broken_rules(frozen.releases()[-1].json("formats")), end="")"""
+
+    said = subprocess.check_output([sys.executable, "-c", code], cwd=RELEASES.parent, text=True)
+
+    assert problem in said if problem else not said
+
+
+@pytest.mark.parametrize(
+    ("changes", "writer"),
+    [
+        ({"format": 99, "release": "9.0.0"}, "release 9.0.0 (data format 99)"),
+        ({"level": 99, "release": "9.0.0"}, "release 9.0.0 (feature level 99)"),
+        ({"format": 1, "release": None}, "a development version before 0.1 (data format 1)"),
+    ],
+)
+def test_b6_a_volume_of_another_release_is_refused_and_left_unchanged(
+    changes: dict[str, object], writer: str, tmp_path: Path
+) -> None:
+    data = FIRST.unpack("data", tmp_path)
+    with closing(connect(str(data / "log.db"), REAL_DISK)) as log:
+        log.executemany("INSERT OR REPLACE INTO meta VALUES(?,?)", changes.items())
+    before = files_in(data)
+
+    started = run_command("dev", "--data-dir", str(data), "--shards", "2", "--port", "0")
+    rescued = run_command("backup", "create", str(tmp_path / "b"), "--from-data-dir", str(data))
+
+    for done in (started, rescued):
+        assert done.returncode == 2
+        assert f"was written by {writer}, and this is {__version__} (" in done.stderr.decode()
+    assert files_in(data) == before
+
+
+@pytest.mark.parametrize(
+    ("versions", "writer"),
+    [
+        ({"release": "9.0.0", "data_format": 99}, "release 9.0.0 (data format 99)"),
+        ({"state_format": 1}, "a development version before 0.1 (data format 1)"),
+    ],
+)
+def test_b6_a_backup_of_another_release_is_unsupported_and_never_pruned(
+    versions: dict[str, object], writer: str, tmp_path: Path
+) -> None:
+    backup = FIRST.unpack("backup", tmp_path)
+    for path in backup.glob("manifests/*"):
+        manifest = json.dumps({"versions": versions, "shards": "in another shape"})
+        digest = sha256(f"7:{manifest}".encode()).hexdigest()
+        path.write_text(f'{{"format": 7, "sha256": "{digest}", "manifest": {manifest}}}')
+    before = files_in(backup)
+
+    listed = run_command("backup", "list", str(backup)).stdout.decode()
+    pruned = run_command("backup", "prune", str(backup), "--keep-last", "1")
+
+    assert listed.count(" unsupported ") == 2
+    assert f"by {writer}, and this is {__version__} (data format {DATA_FORMAT})" in listed
+    assert (pruned.returncode, files_in(backup)) == (2, before)
+
+
+@pytest.mark.parametrize(
+    ("statement", "writer"),
+    [
+        ("UPDATE {meta} SET value='99' WHERE key='version'", "(archive version 99)"),
+        ("DELETE FROM {meta} WHERE key='release'", "before 0.1 (archive version 1)"),
+    ],
+)
+def test_b6_an_archive_of_another_release_is_refused(dsn: str, statement: str, writer: str) -> None:
+    query(dsn, statement.format(meta="contextstore.meta"))
+
+    done = run_command("archive", "verify", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn)
+
+    assert f"{writer}, and this is {__version__} (" in done.stderr.decode()

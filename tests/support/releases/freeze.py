@@ -1,0 +1,210 @@
+"""Stores the data of this release in `tests/releases`, where each later one must open it.
+
+    PYTHONPATH=tests .venv/bin/python -m support.releases.freeze
+
+A node with an archive and a gateway get conversations that use every feature. The node is killed,
+so that its last writes are only in its log.
+"""
+
+import base64
+import json
+import signal
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Callable
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from context_node import __version__
+from support.api.cluster_calls import call, send
+from support.archive.archive_calls import query
+from support.archive.postgres import postgres_server, programs
+from support.gateway.gateways import running_gateway
+from support.gateway.model_server import running_model
+from support.machine.waiting import wait_until
+from support.nodes.processes import run_command, running_node
+from support.releases.formats import present_formats
+from support.releases.frozen import QUOTING, RELEASES, read
+
+Ask = Callable[..., Any]
+
+NODE_FLAGS = ("--shards", "2", "--archive-flush-s", "0.05", "--archive-tail-keep", "20")
+PICTURE = b"\xff\xd8\xff" + bytes(range(250)) * 80
+TOOL = {"type": "function", "function": {"name": "order", "parameters": {"type": "object"}}}
+USAGE = {"model": "gpt-5.2", "usage": {"prompt_tokens": 900, "completion_tokens": 20}}
+
+
+def main() -> None:
+    folder = RELEASES / ".".join(__version__.split(".")[:2])
+    if folder.exists():
+        raise SystemExit(f"{folder} exists. The data of a release never changes.")
+    with tempfile.TemporaryDirectory() as name, postgres_server() as postgres:
+        scratch, archive = Path(name), {"CONTEXTSTORE_ARCHIVE_POSTGRES": postgres.dsn}
+        with running_node(scratch / "data", *NODE_FLAGS, **archive) as node:
+            of_gateway = converse(node.url)
+            assert node.stop() == 0
+        with running_node(scratch / "data", *NODE_FLAGS, **archive) as node:
+            back_up(node.url, scratch / "backup")
+            revise(node.url)
+            wait_until(lambda: is_archived(node.url, postgres.dsn), "a complete archive", 120)
+            back_up(node.url, scratch / "backup")
+            reads = {path: read(node.url, path) for path in readable(node.url)}
+            node.stop(signal.SIGKILL)
+        folder.mkdir()
+        for part in ("data", "backup"):
+            with tarfile.open(folder / f"{part}.tar.xz", "w:xz") as packed:
+                packed.add(scratch / part, part, filter=without_machine)
+        (folder / "archive.sql").write_text(dump(postgres.dsn), "utf-8")
+    for part, value in (("reads", reads), ("gateway", of_gateway)):
+        lines = ",\n".join(f"{json.dumps(path)}: {json.dumps(value[path])}" for path in value)
+        (folder / f"{part}.json").write_text(f"{{\n{lines}\n}}\n", "utf-8")
+    text = json.dumps(present_formats(), indent=1, ensure_ascii=False)
+    (folder / "formats.json").write_text(text + "\n", "utf-8")
+    print(f"Wrote {folder}. Commit it.")
+
+
+def converse(url: str) -> dict[str, Any]:
+    """Write the conversations. Returns what the gateway shows of its own, by path."""
+    ask = asking(url)
+    shared = {"instructions": "Help with orders.", "tools": [TOOL], "retention": "5200w"}
+    ask("PUT", "/policies/support", {"strategy": "agent", "token_budget": 700, **shared})
+    ask("PUT", "/policies/unused", {"strategy": "manual"})
+    ask("DELETE", "/policies/unused")
+    ask("PUT", "/contexts/agent", {"policy": {"ref": "support"}, "metadata": {"user": "ben"}})
+    for number in range(12):
+        append(ask, "agent", *tool_turn(number))
+    ask("POST", "/contexts/agent/usage", {"usage": USAGE["usage"]})
+    ask("POST", "/usage", USAGE)
+
+    recall = {"strategy": "last_n", "recall": {"when": "always"}}
+    settings = {"policy": recall, "token_budget": 600, "metadata": {"user": "ana"}}
+    ask("PUT", "/contexts/diary", {**settings, "model": "qwen3-32b", "instructions": "Be brief."})
+    append(
+        ask, "diary", said("user", "The code of my locker is 4711."), said("assistant", "Noted.")
+    )
+    for day in range(65):  # The search index packs 128 messages into a block.
+        append(ask, "diary", said("user", f"Day {day} had rain."), said("assistant", "I see."))
+    ask("PUT", "/contexts/diary/messages/3/pin")
+    append(ask, "diary", said("user", "Which code opens my locker?"))
+    ask("POST", "/profile?metadata.user=ana", {"text": "Lives in Oslo."})
+    across = {"recall": {"when": "always", "scope": "user"}}
+    ask("PUT", f"/contexts/{QUOTING}", {**settings, "policy": across, "token_budget": 2000})
+    append(ask, QUOTING, said("user", "What is the code of my locker?"))
+
+    picture = f"data:image/jpeg;base64,{base64.b64encode(PICTURE).decode()}"
+    append(ask, "photos", said("user", [{"type": "image_url", "image_url": {"url": picture}}]))
+    thought = {"type": "thinking", "thinking": "A test card.", "signature": "c2lnbmVk"}
+    append(ask, "photos", said("assistant", [thought, {"type": "text", "text": "Stripes."}]))
+    for name in ("edited", "summarized", "erased", "deleted", "purged"):
+        for number in range(3):
+            question = said("user", f"Question {number}", id=f"q{number}")
+            append(ask, name, question, said("assistant", f"Answer {number}"))
+    ask("POST", "/contexts/photos/fork", {"id": "fork"})
+
+    with running_model() as model, running_gateway(url, model.url) as gateway:
+        first = gateway.post("My name is Ana.", user="ana").json()["id"]
+        second = gateway.post("Who am I?", previous_response_id=first, user="ana").json()["id"]
+        assert gateway.chat([said("user", "Hello")]).status_code == 200
+        paths = [f"/responses/{second}", f"/responses/{second}/input_items"]
+        return {path: gateway.http.get(path).json() for path in paths}
+
+
+def revise(url: str) -> None:
+    """Change earlier messages, so that the second backup builds on the first."""
+    ask = asking(url)
+    ask("POST", "/contexts/edited/messages", {"message": said("user", "Or so?"), "replaces": 5})
+    ask("PATCH", "/contexts/edited/messages/2/metadata", {"metadata": {"rating": "up"}})
+    ask("PATCH", "/contexts/edited/metadata", {"metadata": {"title": "Edits"}})
+    ask("PUT", "/contexts/edited/messages/4/hidden")
+    append(ask, "edited", said("assistant", "It is", id="growing", open=True))
+    summary = {"covers": [1, 4], "replacement": [said("user", "Two questions were answered.")]}
+    ask("POST", "/contexts/summarized/compact", summary)
+    ask("POST", "/contexts/agent/context", {"settings": {"token_budget": 500}})
+    ask("PUT", "/contexts/fork/cleared", {"through": 1})
+    ask("DELETE", "/contexts/erased/messages/3")
+    ask("DELETE", "/contexts/deleted")
+    ask("DELETE", "/contexts/purged?purge=true")
+    thanks = {"message": said("assistant", "You are welcome.", id="once")}
+    httpx.post(
+        f"{url}/v1/contexts/erased/messages", json=thanks, headers={"Idempotency-Key": "once"}
+    ).raise_for_status()
+
+
+def readable(url: str) -> list[str]:
+    """The paths of all that a client can read, and that does not depend on the day."""
+    paths = ["/v1/policies", "/v1/profile?metadata.user=ana", "/v1/contexts/purged"]
+    for context in contexts(url):
+        base = f"/v1/contexts/{context['id']}"
+        reads = ("/messages?limit=500&media=reference", "/context?format=openai&media=reference")
+        paths += [base, *(base + each for each in reads)]
+    return [
+        *paths,
+        "/v1/contexts/edited/messages?branch=all",
+        "/v1/contexts/photos/context?format=anthropic&media=reference",
+        "/v1/contexts/agent/context?explain=true",
+        "/v1/contexts/diary/context?explain=true",
+        "/v1/contexts/summarized/context?at_version=2",
+        "/v1/contexts/erased/search?q=Answer",
+        f"/v1/contexts/fork/files/{sha256(PICTURE).hexdigest()}",
+    ]
+
+
+def asking(url: str) -> Ask:
+    return lambda method, path, body=None: send(f"{url}/v1{path}", method, body)
+
+
+def said(role: str, content: Any, **more: Any) -> dict[str, Any]:
+    return {"role": role, "content": content, **more}
+
+
+def tool_turn(number: int) -> list[dict[str, Any]]:
+    function = {"name": "order", "arguments": json.dumps({"id": f"A-{number}7731"})}
+    calls = [{"id": f"call_{number}", "type": "function", "function": function}]
+    rows = json.dumps([{"item": item, "state": "shipped"} for item in range(12)])
+    return [
+        said("user", f"Where is order A-{number}7731?"),
+        said("assistant", None, tool_calls=calls),
+        said("tool", rows, tool_call_id=f"call_{number}"),
+        said("assistant", "It has been shipped."),
+    ]
+
+
+def append(ask: Ask, context_id: str, *messages: dict[str, Any]) -> None:
+    ask("POST", f"/contexts/{context_id}/messages?create=true", {"messages": messages})
+
+
+def contexts(url: str) -> list[dict[str, Any]]:
+    return list(call(f"{url}/v1/contexts?status=any&limit=100")[1]["contexts"])
+
+
+def is_archived(url: str, dsn: str) -> bool:
+    held = query(dsn, "SELECT context_id, revision FROM contextstore.contexts")
+    return set(held) == {(context["id"], context["revision"]) for context in contexts(url)}
+
+
+def back_up(url: str, destination: Path) -> None:
+    done = run_command("backup", "create", str(destination), "--url", url)
+    assert done.returncode == 0, done.stderr
+
+
+def dump(dsn: str) -> str:
+    """Without the comments, and without commands that only new versions of psql have."""
+    words = [programs() / "pg_dump", dsn, "--no-owner", "--schema=contextstore"]
+    lines = subprocess.run(words, check=True, capture_output=True, text=True).stdout.splitlines()
+    noise = ("--", "\\restrict", "\\unrestrict", "SET transaction_timeout")
+    return "".join(f"{line}\n" for line in lines if line and not line.startswith(noise))
+
+
+def without_machine(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leaves out the owner, and the files that a node makes again."""
+    if Path(member.name).name.startswith(("ballast", "ticket.")):
+        return None
+    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+
+if __name__ == "__main__":
+    main()

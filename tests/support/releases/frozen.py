@@ -1,0 +1,79 @@
+"""The data of each release in `tests/releases`, and all that clients read of it."""
+
+import json
+import subprocess
+import tarfile
+from dataclasses import dataclass
+from difflib import unified_diff
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from support.api.cluster_calls import call, download
+from support.archive.postgres import programs
+
+RELEASES = Path(__file__).parents[2] / "releases"
+
+OF_ONE_CLUSTER = frozenset({"incarnation", "archived_seq"})
+"""Fields that a restore changes."""
+
+QUOTING = "quoting"
+"""The context whose window quotes other chats. Backups and the archive leave such quotes out."""
+
+
+@dataclass(frozen=True)
+class Release:
+    """A folder with what a release has stored."""
+
+    folder: Path
+
+    def json(self, name: str) -> Any:
+        return json.loads((self.folder / f"{name}.json").read_text("utf-8"))
+
+    def restored_reads(self) -> dict[str, Any]:
+        """By path: the responses that a restore must give again."""
+        reads = self.json("reads").items()
+        return {path: each for path, each in reads if QUOTING not in path or "/messages" in path}
+
+    def unpack(self, name: str, parent: Path) -> Path:
+        """Unpack the data directory `data` or the destination `backup`."""
+        with tarfile.open(self.folder / f"{name}.tar.xz") as packed:
+            packed.extractall(parent, filter="data")
+        return parent / name
+
+    def load_archive(self, dsn: str) -> None:
+        words = [programs() / "psql", dsn, "-Xq", "-v", "ON_ERROR_STOP=1"]
+        subprocess.run([*words, "-f", self.folder / "archive.sql"], check=True, capture_output=True)
+
+
+def releases() -> list[Release]:
+    return [Release(path.parent) for path in sorted(RELEASES.glob("*/formats.json"))]
+
+
+def read(url: str, path: str) -> Any:
+    """The response to a GET, as JSON. A file is given by its hash."""
+    if "/files/" in path:
+        return sha256(download(url + path)).hexdigest()
+    status, body = call(url + path)
+    return body if status == 200 else {"status": status}
+
+
+def assert_reads(url: str, expected: dict[str, Any]) -> None:
+    """Check the response for each path. A later release may add fields."""
+    for path, response in expected.items():
+        now, then = (_lines(_within(each, response)) for each in (read(url, path), response))
+        assert now == then, "\n".join(unified_diff(then, now, path, "now", lineterm=""))
+
+
+def _lines(value: Any) -> list[str]:
+    return json.dumps(value, indent=1, sort_keys=True).splitlines()
+
+
+def _within(value: Any, shape: Any) -> Any:
+    """`value` without the fields that `shape` lacks."""
+    if isinstance(value, dict) and isinstance(shape, dict):
+        names = shape.keys() - OF_ONE_CLUSTER
+        return {name: _within(value.get(name, "missing"), shape[name]) for name in names}
+    if isinstance(value, list) and isinstance(shape, list) and len(value) == len(shape):
+        return [_within(*pair) for pair in zip(value, shape, strict=True)]
+    return value
