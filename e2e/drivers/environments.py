@@ -8,6 +8,7 @@ Each environment starts a cluster that has the image, and provides the faults of
 standard library.
 """
 
+import fcntl
 import json
 import os
 import re
@@ -16,6 +17,8 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
@@ -58,8 +61,10 @@ class Environment(Protocol):
 
 
 def chosen() -> Environment:
-    """The environment of the tests. Raises `Unavailable`."""
-    return Given() if os.environ.get("E2E_KUBECONFIG") else local("contextstore-e2e")
+    """The environment of the tests; each process of pytest-xdist has its own. Raises
+    `Unavailable`."""
+    name = "-".join(filter(None, ("contextstore-e2e", os.environ.get("PYTEST_XDIST_WORKER"))))
+    return Given() if os.environ.get("E2E_KUBECONFIG") else local(name)
 
 
 def local(name: str) -> Environment:
@@ -178,6 +183,11 @@ class Localkube:
         self._command = (sys.executable, str(LOCALKUBE), f"--work={self._work}", f"--name={name}")
 
     def prepare(self) -> None:
+        with self._alone():
+            self._prepare()
+
+    def _prepare(self) -> None:
+        print("Building the wheels (a minute or two the first time)", flush=True)
         subprocess.run(["make", "-s", "wheel"], cwd=ROOT, check=True)
         if not programs.on_path("containerd", "buildah", "debootstrap", "nft"):
             print(f"Installing from Debian: {' '.join(PACKAGES)}", flush=True)
@@ -222,12 +232,20 @@ class Localkube:
         return LocalkubeFaults(self._run)
 
     def _build(self, tag: str, dockerfile: str, folder: Path = ROOT) -> str:
-        with tempfile.NamedTemporaryFile("w") as file:
+        with self._alone(), tempfile.NamedTemporaryFile("w") as file:
             file.write(dockerfile)
             file.flush()
             built = self._run("build-image", "--tag", tag, "--file", file.name, str(folder))
-        self._run("load-image", built.splitlines()[-1])
+            self._run("load-image", built.splitlines()[-1])
         return tag
+
+    @contextmanager
+    def _alone(self) -> Iterator[None]:
+        """All clusters of this machine share the wheels and the images."""
+        self._work.mkdir(parents=True, exist_ok=True)
+        with (self._work / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
 
     def _run(self, *arguments: str, check: bool = True) -> str:
         """The output of a command of localkube, whose progress is shown. Raises `Failed`."""
