@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from context_node import __version__
+from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.migrations import DATA_FORMAT
 from context_node.storage.sqlite import connect
@@ -139,6 +140,19 @@ def test_a_change_without_a_migration_is_found(edits: list[object], problem: str
     said = subprocess.check_output([sys.executable, "-c", code], cwd=RELEASES.parent, text=True)
 
     assert problem in said if problem else not said
+
+
+def test_a_migration_can_add_tables_to_an_empty_database(tmp_path: Path) -> None:
+    path = str(tmp_path / "state.db")
+    script = "".join(f"CREATE TABLE more_{number}(name UNIQUE);" for number in range(40))
+    StateStore(path, 0).close()
+    with closing(connect(path, REAL_DISK)) as database:
+        later = {"format": DATA_FORMAT + 1, f"down/{DATA_FORMAT + 1}": script}
+        database.executemany("INSERT OR REPLACE INTO meta VALUES(?,?)", later.items())
+
+    with closing(StateStore(path, 0)) as store:
+        assert store.query("SELECT name FROM more_39") == []
+        assert store.checkpoint() and store.scrub(0, 1 << 32)
 
 
 @pytest.mark.parametrize(

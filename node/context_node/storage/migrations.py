@@ -21,6 +21,7 @@ import apsw
 
 from context_node import __version__
 from context_node.storage.errors import OtherVersion
+from context_node.storage.sqlite import PAGE_BYTES
 
 logger = logging.getLogger("contextstore.node")
 
@@ -49,6 +50,9 @@ FIRST_FORMAT: Final = 2
 
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The format that this release writes."""
+
+ROOTS_MAX: Final = 128
+"""Maximum number of tables and indexes that one upgrade adds to a database."""
 
 LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]
 STATE_SCRIPTS: Final = [migration.state for migration in MIGRATIONS]
@@ -81,8 +85,13 @@ def migrate(
         DATA_FORMAT,
         extra={"event": "data_migrating"},
     )
+    # With auto_vacuum, SQLite reads the page that becomes the root of a new table or index. If that
+    # page is new too, it has no checksum yet. So some pages are written first.
+    database.execute("INSERT INTO meta VALUES('room', zeroblob(?))", (ROOTS_MAX * PAGE_BYTES,))
+    database.cache_flush()
     for script in steps:
         database.execute(str(script))
+    database.execute("DELETE FROM meta WHERE key='room'")
     note_format(database, scripts)
 
 

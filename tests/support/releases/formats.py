@@ -11,11 +11,10 @@ import apsw
 import msgspec
 from msgspec import inspect
 
-from context_node.cluster.nodes.members import NodeRecord
 from context_node.jobs.archive import schema as archive
 from context_node.jobs.backup import erasures
 from context_node.jobs.backup.format import Manifest, Policies
-from context_node.state.shard.cluster_state import ClusterState
+from context_node.state.shard.cluster_state import ClusterState, NodeRecord
 from context_node.state.shard.commands import NEWEST
 from context_node.storage import migrations
 from context_node.storage.databases import tables
@@ -134,7 +133,7 @@ def _named(kind: Any, shapes: dict[str, list[str]]) -> str:
         ]
         name = type(kind).__name__.removesuffix("Type")
         return f"{name}[{', '.join(parts)}]" if parts else name
-    name = kind.cls.__name__
+    name = str(kind.cls.__name__)
     if isinstance(kind, inspect.EnumType):
         shapes[name] = [f"{each.name}={each.value}" for each in kind.cls]
         return name

@@ -13,6 +13,7 @@ import subprocess
 import tarfile
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -43,11 +44,12 @@ def main() -> None:
     if folder.exists():
         raise SystemExit(f"{folder} exists. The data of a release never changes.")
     with tempfile.TemporaryDirectory() as name, postgres_server() as postgres:
-        scratch, archive = Path(name), {"CONTEXTSTORE_ARCHIVE_POSTGRES": postgres.dsn}
-        with running_node(scratch / "data", *NODE_FLAGS, **archive) as node:
+        scratch = Path(name)
+        started = partial(running_node, CONTEXTSTORE_ARCHIVE_POSTGRES=postgres.dsn)
+        with started(scratch / "data", *NODE_FLAGS) as node:
             of_gateway = converse(node.url)
             assert node.stop() == 0
-        with running_node(scratch / "data", *NODE_FLAGS, **archive) as node:
+        with started(scratch / "data", *NODE_FLAGS) as node:
             back_up(node.url, scratch / "backup")
             revise(node.url)
             wait_until(lambda: is_archived(node.url, postgres.dsn), "a complete archive", 120)
@@ -193,7 +195,7 @@ def back_up(url: str, destination: Path) -> None:
 
 def dump(dsn: str) -> str:
     """Without the comments, and without commands that only new versions of psql have."""
-    words = [programs() / "pg_dump", dsn, "--no-owner", "--schema=contextstore"]
+    words = [str(programs() / "pg_dump"), dsn, "--no-owner", "--schema=contextstore"]
     lines = subprocess.run(words, check=True, capture_output=True, text=True).stdout.splitlines()
     noise = ("--", "\\restrict", "\\unrestrict", "SET transaction_timeout")
     return "".join(f"{line}\n" for line in lines if line and not line.startswith(noise))

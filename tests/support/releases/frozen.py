@@ -42,7 +42,7 @@ class Release:
         return parent / name
 
     def load_archive(self, dsn: str) -> None:
-        words = [programs() / "psql", dsn, "-Xq", "-v", "ON_ERROR_STOP=1"]
+        words = [str(programs() / "psql"), dsn, "-Xq", "-v", "ON_ERROR_STOP=1"]
         subprocess.run([*words, "-f", self.folder / "archive.sql"], check=True, capture_output=True)
 
 
