@@ -226,6 +226,29 @@ def test_a_deleted_namespace_returns_with_other_nodes_and_shards(
     assert ended(new, "early")["messages"] == status["messages"]
 
 
+def test_a_successor_prunes_old_backups_and_lost_manifests_are_an_error(
+    namespace: str, minio: MinioPod, another: Another
+) -> None:
+    def stored() -> list[str]:
+        return minio.objects(f"{namespace}/manifests")
+
+    minio.admit(namespace)
+    backup = {"destination": minio.destination(namespace), "retention": {"keepFor": "1s"}}
+    spec = {"replicas": 1, "backup": backup, "bootstrap": {"fromBackup": {"optional": True}}}
+    for name in ("old", "new"):
+        cluster = another(name, namespace, **spec)
+        cluster.wait_ready(1)
+        if name == "old":
+            contents(cluster, "fill", "2")
+        request_backup(cluster, name)
+        newest = ended(cluster, name)["backupName"]
+        cluster.delete()
+    assert len(stored()) == 1 and newest in stored()[0]
+
+    minio.remove(f"{namespace}/manifests")
+    stalled(another("third", namespace, **spec), "but no manifest")
+
+
 def as_velero_restores(namespace: str) -> list[dict[str, Any]]:
     """The objects of a namespace in Velero's order, without uid, owners, status and what binds
     them to volumes, machines and addresses."""

@@ -138,21 +138,26 @@ class MinioPod:
     def damage(self, path: str) -> None:
         """Change one byte of the largest object of a destination, through the API, so that the
         server's own checksums match."""
+        self._with_store(f"""
+path = max(store.list("{path}/objects").collect(), key=lambda one: one["size"])["path"]
+data = bytearray(store.get(path).bytes())
+data[len(data) // 2] ^= 1
+store.put(path, bytes(data))
+""")
+
+    def remove(self, folder: str) -> None:
+        """Delete the objects of a folder."""
+        self._with_store(f'store.delete([one["path"] for one in store.list("{folder}").collect()])')
+
+    def _with_store(self, code: str) -> None:
         options = {
             "endpoint": "https://127.0.0.1:9000",
             "access_key_id": USER,
             "secret_access_key": PASSWORD,
             "client_options": {"allow_invalid_certificates": True},
         }
-        script = f"""
-from obstore.store import S3Store
-store = S3Store({BUCKET!r}, **{options!r})
-path = max(store.list("{path}/objects").collect(), key=lambda one: one["size"])["path"]
-data = bytearray(store.get(path).bytes())
-data[len(data) // 2] ^= 1
-store.put(path, bytes(data))
-"""
-        kubectl(*self.command("python3", "-c", script))
+        opening = f"from obstore.store import S3Store\nstore = S3Store({BUCKET!r}, **{options!r})"
+        kubectl(*self.command("python3", "-c", f"{opening}\n{code}"))
 
 
 def _secret(name: str, entries: dict[str, str]) -> dict[str, Any]:

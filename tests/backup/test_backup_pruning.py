@@ -12,15 +12,22 @@ from obstore.store import MemoryStore
 
 from context_node.jobs.backup import catalog
 from context_node.jobs.backup.catalog import check_backup, find_backup, list_entries, survey
-from context_node.jobs.backup.creation import NameTaken
+from context_node.jobs.backup.creation import Creation, NameTaken
 from context_node.jobs.backup.destination import Destination, FileInfo, open_destination
 from context_node.jobs.backup.errors import BackupDamaged, BackupFailed, BackupRefused
-from context_node.jobs.backup.format import Manifest, Versions, encode_manifest
+from context_node.jobs.backup.format import Manifest, Restored, Versions, encode_manifest
 from context_node.jobs.backup.layers import read_rows
 from context_node.jobs.backup.pages import Query, RowsQuery
 from context_node.jobs.backup.pruning import ABANDONED_MS, Retention, prune
 from support.api.service_calls import append
-from support.backups.backed_up_nodes import back_up, backup_rows, in_memory, node_rows, noise
+from support.backups.backed_up_nodes import (
+    NodeSource,
+    back_up,
+    backup_rows,
+    in_memory,
+    node_rows,
+    noise,
+)
 from support.machine.effort import examples
 from support.nodes.in_process import NodeLife, life
 
@@ -243,7 +250,7 @@ async def test_leftovers_stay_until_a_later_backup_is_complete_or_a_day_has_pass
     await prune(destination, LAST, entry.written_at_ms + ABANDONED_MS - 1)
     assert await paths(destination)
     await prune(destination, LAST, entry.written_at_ms + ABANDONED_MS)
-    assert await paths(destination, "") == {"latest", "known"}
+    assert await paths(destination, "") == {"latest", "known", "abandoned"}
 
     await failed_backup(node, destination, "b")
     last = await back_up(node.service, destination, name="b", is_full=True)
@@ -328,6 +335,55 @@ async def test_an_unreadable_manifest_is_refused_and_keeps_all_objects(node: Nod
     assert await paths(destination) == before
     await prune(destination, Retention(), node.clock(), "b")
     await check_backup(destination, await find_backup(destination, None))
+
+
+@pytest.mark.parametrize(
+    ("retention", "old_goes_on", "kept"),
+    [
+        (Retention(keep_for_ms=DAY_MS), False, ["new"]),
+        (Retention(keep_last=2, keep_for_ms=DAY_MS), False, ["middle", "new"]),
+        (Retention(keep_for_ms=FUTURE_MS), False, ["old 1", "old 2", "middle", "new"]),
+        (LAST, False, ["old 1", "old 2", "middle", "new"]),
+        (Retention(keep_for_ms=DAY_MS), True, ["old 1", "old 2", "new", "old 3"]),
+    ],
+)
+async def test_the_backups_of_predecessors_expire_by_age(
+    node: NodeLife, retention: Retention, old_goes_on: bool, kept: list[str]
+) -> None:
+    destination, origin = in_memory(), await node.service.backups.backup_origin()
+
+    async def back_up_as(name: str, restored_from: str = "") -> None:
+        restored = Restored(restored_from, node.clock()) if restored_from else None
+        own = {"cluster_id": name.split()[0], "restored": restored, "now_ms": node.clock()}
+        as_other = msgspec.structs.replace(origin, **own)
+        source = NodeSource(node.service, None)
+        await Creation(destination, source, as_other, name=name.replace(" ", "-")).run()
+
+    for words in (("old 1",), ("old 2",), ("other",), ("middle", "old"), ("new", "middle")):
+        await back_up_as(*words)
+    if old_goes_on:
+        await back_up_as("old 3")
+
+    await prune(destination, retention, node.clock() + 2 * DAY_MS, cluster="new")
+
+    assert {name.replace("-", " ") for name in await names(destination)} == {"other", *kept}
+
+
+async def test_a_destination_that_has_lost_its_manifests_is_not_taken_for_empty(
+    node: NodeLife,
+) -> None:
+    destination = in_memory()
+    await next_backup(node, destination, "pruned")
+    await prune(destination, Retention(), node.clock(), "pruned")
+    assert (await survey(destination)).entries == []
+    lost = await next_backup(node, destination, "lost")
+    await destination.delete(catalog.manifest_path(lost.id))
+    before = await paths(destination)
+
+    for call in (find_backup(destination, None), prune(destination, LAST, node.clock())):
+        with pytest.raises(BackupDamaged, match="_lost, but no manifest"):
+            await call
+    assert await paths(destination) == before
 
 
 async def test_rows_of_another_version_are_refused_and_not_built_on(node: NodeLife) -> None:

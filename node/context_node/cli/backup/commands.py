@@ -353,8 +353,9 @@ async def prune_command(
     """Remove old backups, and the objects that no other backup needs.
 
     A backup stays if --keep-last or --keep-for keeps it. The newest complete one of each cluster
-    always stays. Without options, only the leftovers of failed backups are removed. Backups may
-    run at the same time.
+    always stays. With --keep-for, a cluster and the one from which it was restored count as one.
+    Without options, only the leftovers of failed backups are removed. Backups may run at the same
+    time.
 
     Examples:
 

@@ -21,6 +21,7 @@ from context_node.jobs.backup.catalog import (
     find_backup,
     list_entries,
     newest_of_clusters,
+    survey,
 )
 from context_node.jobs.backup.destination import Destination, NoFolder, open_destination
 from context_node.jobs.backup.erasures import (
@@ -107,11 +108,12 @@ async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
 
 async def has_backup(url: str, client: AsyncStore) -> bool:
     """Whether the destination has a finished backup, or the cluster has begun to restore one. A
-    missing folder has none, but a missing bucket is an error. Raises `BackupError`."""
+    missing folder has none, but a missing bucket is an error, and so are lost manifests. Raises
+    `BackupError`."""
     if any(shard.backup for shard in (await _call(client, "GET")).shards):
         return True
     try:
-        entries = await list_entries(open_destination(url, os.environ))
+        entries = (await survey(open_destination(url, os.environ))).entries
     except NoFolder:
         return False
     return any(entry.is_finished for entry in entries)

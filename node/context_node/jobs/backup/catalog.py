@@ -7,8 +7,9 @@
     objects/ID/RANDOM    the objects that it wrote; later backups use them too
     latest               the id of the backup that began or finished last
     known                the ids that the last `prune` found
+    abandoned            the ids whose objects may be left after a `prune` of the last backup
 
-An id is known from any of these names, from the last two files, or from a backup's `seen`. Its
+An id is known from any of these names, from `latest` and `known`, or from a backup's `seen`. Its
 files are then asked for by name.
 
 `survey` checks that the objects of a backup are there, `check_backup` that their content is right.
@@ -17,7 +18,7 @@ files are then asked for by name.
 import asyncio
 import re
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -36,6 +37,7 @@ from context_node.jobs.backup.layers import OBJECTS, read_object
 
 LATEST: Final = "latest"
 KNOWN: Final = "known"
+ABANDONED: Final = "abandoned"
 REQUESTS_MAX: Final = 16
 """Maximum number of small requests to a destination at once."""
 
@@ -148,12 +150,27 @@ def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
     for successor, start in {(None, restored), *((m.cluster_id, m.restored) for m in manifests)}:
-        if start is None:
-            continue
-        last = newest.get(start.cluster_id)
-        if last and last.cluster_id != successor and last.started_at_ms <= start.at_ms:
-            del newest[last.cluster_id]
+        if (ended := _ended(newest, start)) != successor and ended is not None:
+            del newest[ended]
     return [one for one in manifests if newest.get(one.cluster_id) is one]
+
+
+def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
+    """The clusters that this one continues, also through others. `entries` has the oldest first."""
+    manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
+    newest, found = {one.cluster_id: one for one in manifests}, set[str]()
+    last = newest.pop(cluster_id, None)
+    while last is not None and (ended := _ended(newest, last.restored)) is not None:
+        found.add(ended)
+        last = newest.pop(ended)
+    return found
+
+
+def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
+    """The cluster whose backup was restored, if it has made none since."""
+    if restore is None or (last := newest.get(restore.cluster_id)) is None:
+        return None
+    return last.cluster_id if last.started_at_ms <= restore.at_ms else None
 
 
 def clusters_text(newest: Iterable[Manifest]) -> str:
@@ -193,6 +210,8 @@ async def find_backup(destination: Destination, name: str | None) -> Manifest:
     Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
     backup is never chosen instead. Also raises `BackupFailed`."""
     entries = await list_entries(destination)
+    if not any(entry.is_finished for entry in entries):
+        entries = (await survey(destination)).entries
     named = [entry for entry in entries if name in (None, entry.name, entry.id)]
     if not named:
         what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"
@@ -219,7 +238,8 @@ class Survey(NamedTuple):
 
 
 async def survey(destination: Destination) -> Survey:
-    """List backups and objects, and compare them. Reads no object. Raises `BackupError`."""
+    """List backups and objects, and compare them. Reads no object. Raises `BackupError`, also if
+    there are objects of backups, but no manifest at all."""
     listed = {
         file.path: file.bytes
         async for file in destination.files(OBJECTS)
@@ -227,6 +247,8 @@ async def survey(destination: Destination) -> Survey:
     }
     folders = set(map(writer_of, listed))
     entries = await list_entries(destination, folders)
+    if not any(entry.is_finished for entry in entries):
+        await _check_no_manifest_is_lost(destination, folders - {entry.id for entry in entries})
     needed = (one for entry in entries if entry.is_finished for one in entry.objects())
     unlisted = (one for one in needed if listed.get(one.path) != one.bytes)
     lost = noted_damage(entries) | await absent_objects(destination, unlisted)
@@ -291,6 +313,16 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
             if info is None or info.bytes != one.bytes
         )
     return absent
+
+
+async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
+    """`writers`: ids that have objects, but are no backup."""
+    abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
+    if lost := writers.difference(abandoned):
+        raise BackupDamaged(
+            f"{destination.url} has objects of backup {max(lost)}, but no manifest. Bring back"
+            f" its folder manifests/, or delete {OBJECTS}/ to give up these backups."
+        )
 
 
 async def _listed_ids(destination: Destination) -> set[str]:

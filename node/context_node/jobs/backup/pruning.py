@@ -27,7 +27,11 @@ ABANDONED_MS: Final = 24 * 3_600_000
 @dataclass(frozen=True, slots=True)
 class Retention:
     """Which complete backups of each cluster stay: those that either rule keeps, and always the
-    newest. Without a rule all stay."""
+    newest. Without a rule all stay.
+
+    With `keep_for_ms`, the backups of a cluster's predecessors count as its own. A number alone
+    never removes them, because a restore may have made a copy of a cluster that still runs.
+    """
 
     keep_last: int | None = None
     keep_for_ms: int | None = None
@@ -49,20 +53,19 @@ async def prune(
     name: str | None = None,
     cluster: str = "",
 ) -> Pruned:
-    """Remove the backups that have expired, or those with this name or id. Only backups of clusters
-    whose id begins with `cluster` expire. Raises `BackupRefused` if there is none of that name or a
-    remaining manifest is unreadable, and `BackupFailed`."""
+    """Remove the backups that have expired, or those with this name or id. `cluster` as in
+    `expired`. Raises `BackupRefused` if there is none of that name or a remaining manifest is
+    unreadable, and `BackupFailed`."""
     found = await survey(destination)
     if name is None:
-        doomed = [
-            entry
-            for entry in expired(found.entries, retention, now_ms)
-            if (entry.manifest.cluster_id if entry.manifest else "").startswith(cluster)
-        ]
+        doomed = expired(found.entries, retention, now_ms, cluster)
     elif not (doomed := [entry for entry in found.entries if name in (entry.name, entry.id)]):
         raise BackupRefused(f"{destination.url} has no backup {name}.")
     if doomed:  # They may be the only ones whose `seen` has some of the others.
         await destination.put(catalog.KNOWN, "\n".join(one.id for one in found.entries).encode())
+        if all(entry in doomed for entry in found.entries if entry.is_finished):
+            writers = {*found.folders, *(entry.id for entry in doomed)}
+            await destination.put(catalog.ABANDONED, "\n".join(writers).encode())
     removed = [entry for entry in doomed if await _remove(destination, entry)]
     kept = await list_entries(destination, [*found.folders, *(one.id for one in found.entries)])
     for entry in kept:
@@ -74,11 +77,22 @@ async def prune(
     return Pruned(removed, kept, await _collect(destination, found, removed, kept))
 
 
-def expired(entries: list[Entry], retention: Retention, now_ms: int) -> list[Entry]:
-    """The backups to remove. `entries` has the oldest first."""
+def expired(
+    entries: list[Entry], retention: Retention, now_ms: int, cluster: str = ""
+) -> list[Entry]:
+    """The backups to remove, of the clusters whose id begins with `cluster`. `entries` has the
+    oldest first."""
+    heirs = {
+        earlier: last.cluster_id
+        for last in catalog.newest_of_clusters(entries)
+        for earlier in catalog.predecessors(entries, last.cluster_id)
+        if retention.keep_for_ms is not None and last.cluster_id.startswith(cluster)
+    }
     by_cluster: dict[str | None, list[Entry]] = defaultdict(list)
     for entry in entries:
-        by_cluster[entry.manifest.cluster_id if entry.manifest else None].append(entry)
+        owner = entry.manifest.cluster_id if entry.manifest else None
+        if owner in heirs or (owner or "").startswith(cluster):
+            by_cluster[heirs.get(owner or "", owner)].append(entry)
     doomed = []
     for own in by_cluster.values():
         # A damaged backup, or one that lacks something, never takes the place of a sound one.
