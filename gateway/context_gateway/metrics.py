@@ -24,6 +24,12 @@ class Metrics:
             "Whether the model's server answered the last check.",
             registry=self.registry,
         )
+        self.store_up = Gauge(
+            f"{PREFIX}_store_up",
+            "0 if the gateway has a store and does not reach it.",
+            registry=self.registry,
+        )
+        self.store_up.set(1)
         self.window_seconds = Histogram(
             f"{PREFIX}_window_seconds",
             "Time to store an input and to get its window.",

@@ -14,10 +14,11 @@ from urllib.parse import urlsplit
 
 import click
 
+from context_gateway import tls
 from context_gateway.settings import Settings
 
-DRAIN_S = 120.0
-"""How long running responses may go on after SIGTERM."""
+LAST_WRITES_S = 3.0
+"""Time to tell callers that their answers were stopped."""
 STRATEGIES = ("last_n", "agent", "semantic")
 """Those that need neither options nor a store."""
 SWITCH_INTERVAL_S = 0.0005
@@ -30,6 +31,7 @@ READ_BUFFER_BYTES = 32 << 10
 """Of a body that waits for room, aiohttp reads twice as much, and the rest of its last piece."""
 IDLE_S = 620.0
 """Longer than clients and load balancers keep an idle connection."""
+PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
@@ -66,6 +68,13 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 )
 @click.option("--host", default="127.0.0.1", help="The address to listen on; empty for all.")
 @click.option("--port", default=4080, type=click.IntRange(0, 65535), help="The port to listen on.")
+@click.option("--tls-cert-file", type=PEM, help="Serve HTTPS with this certificate.")
+@click.option("--tls-key-file", type=PEM, help="Its private key.")
+@click.option(
+    "--ca-file",
+    type=PEM,
+    help="The authorities of the store's certificates. Changed TLS files need no restart.",
+)
 @click.option(
     "--context-tokens",
     type=click.IntRange(min=64),
@@ -91,6 +100,12 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     help="How long the model's server may be silent.",
 )
 @click.option(
+    "--drain-s",
+    default=120.0,
+    type=click.FloatRange(min=0),
+    help="How long answers may go on after SIGTERM. Then they end with an error.",
+)
+@click.option(
     "--allow-open", is_flag=True, help="Serve other machines even without a store with API keys."
 )
 @click.option("--record-all", is_flag=True, help="Also record responses with store: false.")
@@ -102,7 +117,14 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     " container's limit takes the place of the default.",
 )
 @click.option("--exit-with-stdin", is_flag=True, hidden=True)
-def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
+def gateway(
+    exit_with_stdin: bool,
+    memory_mib: int,
+    tls_cert_file: Path | None,
+    tls_key_file: Path | None,
+    ca_file: Path | None,
+    **options: Any,
+) -> None:
     """Serve OpenAI's API in front of a model's server, so that chats always fit.
 
     It serves Chat Completions and Responses. With --url, chats are also stored, and callers use
@@ -128,17 +150,20 @@ def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
     if options["record_all"] and not options["url"]:
         raise click.UsageError("--record-all needs a store: add --url.")
     options["memory_bytes"] = memory_mib << 20
-    settings = Settings(upstream_api_key=upstream_api_key, store_tls=_store_tls(), **options)
+    if exit_with_stdin:
+        options["drain_s"] = 0
+    own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
+    settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()  # Modules stay, so a collection would scan them for nothing.
     gc.set_threshold(COLLECTED_AFTER)
     if exit_with_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, daemon=True).start()
-    address = f"http://{settings.host}:{settings.port}/v1"
+    address = f"{'https' if own_tls else 'http'}://{settings.host}:{settings.port}/v1"
 
     def announce(text: str) -> None:
-        bound = re.search(r"http://\S+:\d+", text)  # With port 0, only aiohttp knows it.
+        bound = re.search(r"https?://\S+:\d+", text)  # With port 0, only aiohttp knows it.
         click.echo(f"Gateway: {f'{bound[0]}/v1' if bound else address}", err=True)
 
     try:
@@ -151,7 +176,8 @@ def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
             read_bufsize=READ_BUFFER_BYTES,
             handler_cancellation=True,
             keepalive_timeout=IDLE_S,
-            shutdown_timeout=1 if exit_with_stdin else DRAIN_S,
+            shutdown_timeout=settings.drain_s + LAST_WRITES_S,
+            ssl_context=own_tls,
             loop=uvloop.new_event_loop(),
         )
     except OSError as error:
@@ -160,13 +186,24 @@ def gateway(exit_with_stdin: bool, memory_mib: int, **options: Any) -> None:
         ) from error
 
 
-def _store_tls() -> ssl.SSLContext:
-    """Trusts the authorities in `CONTEXTSTORE_CA_CERT`; without it, those of the system."""
-    authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
+def _own_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
+    if certificate is None and key is None:
+        return None
+    if certificate is None or key is None:
+        raise click.UsageError("Give both --tls-cert-file and --tls-key-file.")
     try:
-        return ssl.create_default_context(cadata=authorities or None)
-    except (ssl.SSLError, TypeError):
-        text = "CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path."
+        return tls.serving(certificate, key)
+    except OSError:
+        text = f"{certificate} and {key} must be a PEM certificate and its key, without a password."
+        raise click.UsageError(text) from None
+
+
+def _store_tls(authorities: Path | None) -> ssl.SSLContext:
+    try:
+        return tls.trusting(authorities)
+    except OSError:
+        variable = "CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path."
+        text = f"{authorities} has no PEM certificate." if authorities else variable
         raise click.UsageError(text) from None
 
 

@@ -11,6 +11,7 @@ from context_gateway.fitting import Fitter
 from context_gateway.limits import Limits
 from context_gateway.metrics import Metrics
 from context_gateway.settings import Settings
+from context_gateway.store_check import StoreCheck
 from context_gateway.upstream import Upstream
 
 
@@ -18,7 +19,8 @@ from context_gateway.upstream import Upstream
 class Services:
     settings: Settings
     tenants: Tenants | None
-    """None without a store."""
+    store_check: StoreCheck | None
+    """Both are None without a store."""
     upstream: Upstream
     limits: Limits
     fitter: Fitter
@@ -29,20 +31,23 @@ class Services:
 @asynccontextmanager
 async def running_services(settings: Settings) -> AsyncIterator[Services]:
     async with AsyncExitStack() as stack:
-        metrics, fitter, tenants = Metrics(), Fitter(settings), None
+        metrics, fitter, tenants, store_check = Metrics(), Fitter(settings), None, None
         if settings.url:
             tenants = Tenants(settings.url, settings.store_tls)
             stack.push_async_callback(tenants.close)
+            store_check = StoreCheck(settings.url, settings.store_tls, metrics)
+            stack.push_async_callback(_end, asyncio.create_task(store_check.keep_checking()))
         recorder = Recorder(metrics, settings.memory_bytes // 32)
         stack.push_async_callback(recorder.close)
         upstream = Upstream(settings, metrics)
         stack.push_async_callback(upstream.close)
         await upstream.check()
-        checks = asyncio.create_task(upstream.keep_checking(), name="checks of the upstream")
+        stack.push_async_callback(_end, asyncio.create_task(upstream.keep_checking()))
         limits = Limits(upstream, settings.context_tokens)
-        try:
-            yield Services(settings, tenants, upstream, limits, fitter, recorder, metrics)
-        finally:
-            checks.cancel()
-            with suppress(asyncio.CancelledError):
-                await checks
+        yield Services(settings, tenants, store_check, upstream, limits, fitter, recorder, metrics)
+
+
+async def _end(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await task

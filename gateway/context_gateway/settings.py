@@ -27,6 +27,7 @@ class Settings:
     allow_open: bool
     record_all: bool
     memory_bytes: int
+    drain_s: float
 
     @property
     def passes_keys(self) -> bool:

@@ -4,8 +4,11 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
+from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
+from weakref import WeakSet
 
 import aiohttp
 import msgspec
@@ -58,7 +61,9 @@ class Upstream:
         self._refused_limits: dict[tuple[str, str], tuple[int, float]] = {}
         """By the caller's key and the model: a server may quote what a caller has written."""
         self._backlog = asyncio.Lock()
+        self._responses = WeakSet[aiohttp.ClientResponse]()
         self._http = aiohttp.ClientSession(
+            proxy=_find_proxy(self._url),
             connector=aiohttp.TCPConnector(limit=0),
             cookie_jar=aiohttp.DummyCookieJar(),  # One caller's cookie would reach all others.
             timeout=aiohttp.ClientTimeout(
@@ -67,6 +72,9 @@ class Upstream:
         )
 
     async def close(self) -> None:
+        """Running and later calls end with an `ApiError` that asks for a retry."""
+        for response in list(self._responses):
+            response.close()
         await self._http.close()
 
     async def keep_checking(self) -> None:
@@ -167,15 +175,21 @@ class Upstream:
             self._learn(api_key, model, error.limit)
         return "overflow"
 
-    def _send(
+    @asynccontextmanager
+    async def _send(
         self, method: str, path: str, callers_key: str, **options: Any
-    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        if self._http.closed:
+            raise aiohttp.ClientConnectionError
         if api_key := callers_key if self._passes_keys else self._api_key:
             options["headers"] = [
                 *options.get("headers", ()),
                 ("Authorization", f"Bearer {api_key}"),
             ]
-        return self._http.request(method, f"{self._url}/{path}", allow_redirects=False, **options)
+        url = f"{self._url}/{path}"
+        async with self._http.request(method, url, allow_redirects=False, **options) as response:
+            self._responses.add(response)
+            yield response
 
     def _read_key(self) -> None:
         if self._key_file is not None:
@@ -260,11 +274,21 @@ class Upstream:
             text = "The model's server has stalled. Retry, or raise --upstream-timeout-s."
             raise ApiError(504, "upstream_timeout", text) from error
         except aiohttp.ClientError as error:
+            if self._http.closed:
+                text = "The gateway is shutting down. Send the request again."
+                raise ApiError(503, "shutting_down", text, None, "1") from error
             text = "The connection to the model's server was lost. Send the request again."
             raise upstream_failed(text) from error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             text = f"The model's server does not speak Chat Completions: {error}."
             raise upstream_failed(text) from error
+
+
+def _find_proxy(url: str) -> str | None:
+    """The proxy of `HTTPS_PROXY` or `HTTP_PROXY`. It cannot reach a server on this machine."""
+    parts = urlsplit(url)
+    is_local = parts.hostname in ("localhost", "127.0.0.1", "::1")
+    return None if is_local or proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
 def _payload(request: Json) -> aiohttp.BytesPayload:

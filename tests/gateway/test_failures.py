@@ -99,7 +99,7 @@ def test_a_server_that_stalls_or_is_gone_is_named(
     with running_gateway(node.url, f"http://127.0.0.1:{free_port()}", key=keys["acme"]) as one:
         assert "unreachable" in one.post("One").json()["error"]["message"]
         root = one.url.removesuffix("/v1")
-        assert one.http.get(f"{root}/health/upstream").status_code == 503
+        assert one.http.get(f"{root}/health/dependencies").status_code == 503
         assert 'upstream_calls_total{outcome="failed"} 1' in one.http.get(f"{root}/metrics").text
 
 

@@ -1,5 +1,6 @@
 """The application: who may call, what an error looks like, and the routes about the gateway."""
 
+import asyncio
 import ipaddress
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -27,10 +28,22 @@ def make_app(settings: Settings) -> web.Application:
     async def services(app: web.Application) -> AsyncIterator[None]:
         async with running_services(settings) as app[SERVICES]:
             yield
+            for task in draining:
+                task.cancel()
 
+    async def drain(app: web.Application) -> None:
+        """At the end of the time, answers end as after a failure of the model's server."""
+        await asyncio.sleep(settings.drain_s)
+        await app[SERVICES].upstream.close()
+
+    async def begin_to_drain(app: web.Application) -> None:
+        draining.append(asyncio.create_task(drain(app)))
+
+    draining: list[asyncio.Task[None]] = []
     app = web.Application(middlewares=[_answer_errors, _authenticate, _admit])
     app[ADMISSION] = Admission(settings.memory_bytes)
     app.cleanup_ctx.append(services)
+    app.on_shutdown.append(begin_to_drain)
     app.add_routes([*completions.routes, *responses.routes, *conversations.routes, *routes])
     return app
 
@@ -123,11 +136,13 @@ async def live(request: web.Request) -> web.Response:
     return respond({"status": "ok"})
 
 
-@routes.get("/health/upstream")
-async def upstream_health(request: web.Request) -> web.Response:
-    """What the last check of the model's server has found."""
-    problem = request.app[SERVICES].upstream.problem
-    return respond({"problem": problem}, 503 if problem else 200)
+@routes.get("/health/dependencies")
+async def dependencies(request: web.Request) -> web.Response:
+    """The problems that the last checks of the model's server and of the store have found."""
+    services = request.app[SERVICES]
+    check = services.store_check
+    problems = {"upstream": services.upstream.problem, "store": check.problem if check else None}
+    return respond(problems, 503 if any(problems.values()) else 200)
 
 
 @routes.get("/metrics")
