@@ -246,7 +246,7 @@ spec:
                         key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
                 gateway:
                   description: >-
-                    Serves OpenAI's Responses API at Service NAME-gateway, in front of a server of
+                    Serves OpenAI's API at Service NAME-gateway, in front of a server of
                     Chat Completions. Callers use their API keys of this cluster. A change restarts no node.
                   type: object
                   required: [upstream]
@@ -263,7 +263,7 @@ spec:
                       properties:
                         name: {type: string, minLength: 1, maxLength: 253}
                         key: {type: string, default: key, minLength: 1, maxLength: 253, description: Entry of the Secret with the API key.}
-                    replicas: {type: integer, default: 2, minimum: 0, maximum: 1000, description: Number of pods.}
+                    replicas: {type: integer, minimum: 0, maximum: 1000, description: "Number of pods. Without it there are 2, until an autoscaler or `kubectl scale` changes the Deployment."}
                     contextTokens: {type: integer, minimum: 64, maximum: 10000000, description: "Tokens that the model takes, with its answer. Needed for a server that cuts a longer input in silence, such as Ollama."}
                     modelFamily: {type: string, minLength: 1, maxLength: 200, description: "The real name of the model, if requests use an alias."}
                     policyRef:
@@ -768,22 +768,22 @@ spec:
                       additionalProperties: {type: string}
                       x-kubernetes-validations: *metadata_keys
                 podTemplate:
-                  description: Additions to the pods. A change restarts the nodes one by one.
+                  description: Additions to the pods of nodes, gateways and backups. A change restarts the nodes one by one.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.env) || self.env.all(one, !one.name.startsWith('CONTEXTSTORE_'))"
                       message: podTemplate.env must not contain settings of the nodes (CONTEXTSTORE_…); use config, limits or defaults
-                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'files-credentials', 'tmp', 'tls', 'peer-tls', 'archive', 'trust']))"
+                    - rule: "!has(self.volumes) || self.volumes.all(one, !(one.name in ['data', 'keys', 'cluster', 'compactor-keys', 'embeddings', 'files-credentials', 'tmp', 'tls', 'peer-tls', 'archive', 'trust', 'upstream', 'backups']))"
                       message: podTemplate.volumes must not have a name that the operator uses, such as data, keys, tls or tmp
-                    - rule: "(!has(self.containers) || self.containers.all(one, one.name != 'node')) && (!has(self.initContainers) || self.initContainers.all(one, one.name != 'node'))"
-                      message: podTemplate cannot have a container with the name node, which the operator uses
+                    - rule: "(!has(self.containers) || self.containers.all(one, !(one.name in ['node', 'gateway', 'backup']))) && (!has(self.initContainers) || self.initContainers.all(one, !(one.name in ['node', 'gateway', 'backup'])))"
+                      message: podTemplate cannot have a container with the name node, gateway or backup, which the operator uses
                   properties:
                     labels: {type: object, additionalProperties: {type: string}, description: Additional labels. Those of the operator have priority.}
                     annotations: {type: object, additionalProperties: {type: string}, description: Additional annotations. Those of the operator have priority.}
                     serviceAccountName: {type: string, minLength: 1, maxLength: 253, description: ServiceAccount of the pods; by default the operator creates one.}
                     terminationGracePeriodSeconds: {type: integer, format: int64, minimum: 10, maximum: 3600, description: Maximum time for stopping a pod in seconds (30).}
                     env:
-                      description: Additional environment variables of the node's container, such as HTTPS_PROXY.
+                      description: Additional environment variables, such as HTTPS_PROXY.
                       type: array
                       maxItems: 64
                       items:
@@ -823,7 +823,7 @@ spec:
                         properties:
                           name: {type: string, minLength: 1, maxLength: 63}
                     volumeMounts:
-                      description: Where the node's container mounts the additional volumes.
+                      description: Where our containers mount the additional volumes.
                       type: array
                       maxItems: 32
                       items: {type: object, x-kubernetes-preserve-unknown-fields: true}
@@ -832,7 +832,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     containerSecurityContext:
-                      description: Changes to the security context of the node's container.
+                      description: Changes to the security context of our containers.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
             status:

@@ -107,7 +107,7 @@ class Applier:
             (spec.monitoring.prometheus_rule and not spec.hibernate, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
-        wished += self._of_gateway(cluster, observed, working_image(observed, image))
+        wished += await self._of_gateway(cluster, observed, working_image(observed, image))
         wished += backup_jobs.cron_jobs(
             cluster,
             working_image(observed, image),
@@ -121,20 +121,28 @@ class Applier:
             )
         return await self._each(wished)
 
-    def _of_gateway(
+    async def _of_gateway(
         self, cluster: Cluster, observed: Observed, image: str
     ) -> list[tuple[bool, Object]]:
         spec, is_on = cluster.spec, cluster.spec.gateway is not None
+        at = "Deployment", self._namespace, names.gateway(self._name)
         is_tls = offers_tls(cluster, observed)
+        deployment = gateway.deployment(
+            cluster,
+            image,
+            await self._kube.get(*at) if is_on else None,
+            is_tls=is_tls,
+            assigns_user=self._assigns_user,
+        )
         policy = access.gateway_network_policy(cluster, self._operator_namespace)
+        budget = access.gateway_disruption_budget(cluster)
+        monitor = monitors.gateway_monitor(cluster, is_tls=is_tls)
         return [
             (is_on and spec.network_policy.enabled, policy),
+            (is_on and spec.pod_disruption_budget.enabled, budget),
             (is_on, gateway.service(cluster)),
-            (
-                is_on,
-                gateway.deployment(cluster, image, is_tls=is_tls, assigns_user=self._assigns_user),
-            ),
-            (is_on and spec.monitoring.pod_monitor, monitors.gateway_monitor(cluster)),
+            (is_on, deployment),
+            (is_on and spec.monitoring.pod_monitor, monitor),
         ]
 
     async def _each(self, wished: list[tuple[bool, Object]]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Asks the pods of a gateway whether they reach the model's server."""
+"""Finds the state of a gateway: its Deployment, and what its pods say of their dependencies."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ import aiohttp
 import msgspec
 
 from context_operator.kube_client import KubeClient
+from context_operator.planning.steps import GatewayState
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
@@ -13,25 +14,46 @@ TIMEOUT_S, PODS_MAX, BYTES_MAX = 2.0, 8, 4096
 
 
 class _Report(msgspec.Struct):
-    problem: str | None
+    upstream: str | None
+    store: str | None
 
 
-async def upstream_problems(kube: KubeClient, cluster: Cluster) -> tuple[str, ...]:
-    """For each pod that answers, what is wrong; empty if nothing is. Raises `KubeError`."""
+async def gateway_pods(kube: KubeClient, cluster: Cluster) -> list[Object]:
+    """Those that are not stopping. Raises `KubeError`."""
     if cluster.spec.gateway is None:
-        return ()
+        return []
     meta = cluster.metadata
     pods = await kube.list("Pod", meta.namespace, names.gateway_selector(meta.name))
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as http:
-        found = await asyncio.gather(*[_ask(http, pod) for pod in pods[:PODS_MAX]])
-    return tuple(report.problem or "" for report in found if report is not None)
+    return [pod for pod in pods if "deletionTimestamp" not in pod["metadata"]]
+
+
+async def gateway_state(kube: KubeClient, cluster: Cluster) -> GatewayState:
+    """Raises `KubeError`."""
+    at = "Deployment", cluster.metadata.namespace, names.gateway(cluster.metadata.name)
+    if cluster.spec.gateway is None or (found := await kube.get(*at)) is None:
+        return GatewayState()
+    pods = await gateway_pods(kube, cluster)
+    # As kubelet's probes, it checks no certificate. It sends no secret either.
+    connector, timeout = aiohttp.TCPConnector(ssl=False), aiohttp.ClientTimeout(total=TIMEOUT_S)
+    async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:
+        asked = await asyncio.gather(*[_ask(http, pod) for pod in pods[:PODS_MAX]])
+    reports, status = [report for report in asked if report], found.get("status") or {}
+    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")}
+    is_observed = status.get("observedGeneration") == found["metadata"]["generation"]
+    return GatewayState(
+        ready=status.get("readyReplicas", 0),
+        is_rolled_out=is_observed and counts == {found["spec"]["replicas"]},
+        upstream_problems=tuple(report.upstream or "" for report in reports),
+        store_problems=tuple(report.store or "" for report in reports),
+    )
 
 
 async def _ask(http: aiohttp.ClientSession, pod: Object) -> _Report | None:
     if not (address := (pod.get("status") or {}).get("podIP")):
         return None
     host = f"[{address}]" if ":" in address else address
-    url = f"http://{host}:{names.GATEWAY_PORT}/health/upstream"
+    is_tls = (pod["metadata"].get("annotations") or {}).get(names.SCHEME) == "https"
+    url = f"{'https' if is_tls else 'http'}://{host}:{names.GATEWAY_PORT}/health/dependencies"
     try:
         async with http.get(url, allow_redirects=False) as response:
             return msgspec.json.decode(await response.content.read(BYTES_MAX), type=_Report)

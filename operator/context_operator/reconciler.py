@@ -18,13 +18,22 @@ from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Kept, Known
 from context_operator.executor import Executor
-from context_operator.gateway_probe import upstream_problems
+from context_operator.gateway_probe import gateway_pods, gateway_state
 from context_operator.inheritance import Inheritance
 from context_operator.investigator import Investigator
 from context_operator.kube_client import KubeClient, KubeError
 from context_operator.machine_probe import MachineProbe
 from context_operator.node_client import NodeClient, OperatorAdmin
-from context_operator.planning import health, machines, plan, steps, storage, upgrade, wording
+from context_operator.planning import (
+    gateway_status,
+    health,
+    machines,
+    plan,
+    steps,
+    storage,
+    upgrade,
+    wording,
+)
 from context_operator.planning.observed import (
     Desired,
     Observed,
@@ -210,8 +219,7 @@ class ClusterReconciler:
             if kept is not None and not observed.is_hibernating:
                 outcome = await self._restorer.keep(cluster, known, observed, admin, outcome)
             outcome = replace(outcome, backups=await self._backups.keep(cluster, observed, image))
-            problems = await upstream_problems(self._kube, cluster)
-            outcome = replace(outcome, upstream_problems=problems)
+            outcome = replace(outcome, gateway=await gateway_state(self._kube, cluster))
         except KubeError as problem:
             errors.append(self._refused(problem))
         lack = find_shortfall(observed)
@@ -230,6 +238,7 @@ class ClusterReconciler:
         )
         outcome = self._stalls.assess(cluster, outcome, cause, errors, lack)
         await self._reporter.report(cluster, desired, observed, outcome)
+        lack = lack or gateway_status.lack(cluster, outcome.gateway)
         return Result(_pause(outcome, is_lacking=lack is not None))
 
     async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
@@ -435,7 +444,8 @@ class ClusterReconciler:
     ) -> str:
         """Give the pods and apps the newest credentials. Returns why some pods do not use them
         yet."""
-        await self._applier.update_files(pods, kept.files)
+        gateways = await gateway_pods(self._kube, cluster)
+        await self._applier.update_files([*pods, *gateways], kept.files)
         keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)
         late: list[int] = []
         if self._nodes is not None and (keys.is_waiting or not health.is_settled(cluster)):

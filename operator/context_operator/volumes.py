@@ -42,11 +42,6 @@ async def keep_template(
     if await _look(kube, at, lambda one: one is None) is not None:
         return False
     await applier.stateful_set(cluster, found["spec"]["replicas"], image, None)
-    # Without the mark of `kubectl rollout restart`, the pods would count as outdated.
-    mark = names.KUBECTL_RESTARTED_AT
-    if restarted_at := found["spec"]["template"]["metadata"]["annotations"].get(mark):
-        template = {"metadata": {"annotations": {mark: restarted_at}}}
-        await kube.patch(*at, {"spec": {"template": template}})
     return True
 
 

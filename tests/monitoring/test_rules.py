@@ -31,6 +31,7 @@ WELL: Values = {
     "shards_under_replicated": 0,
     **{f'service_healthy service="{service}"': 1 for service in OutsideService},
     "gateway_upstream_up": 1,
+    "gateway_store_up": 1,
     "archive_late": 0,
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
@@ -70,6 +71,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "ShardsLeaderless": ({"shards_leaderless": 32, **UNREACHABLE}, (NodeCondition.UNREACHABLE,)),
     "ShardsUnderReplicated": ({"shards_under_replicated": 3}, ()),
     "NodeNotReady": ({"ready": 0}, ()),
+    "GatewayDown": ({"gateway_store_up": "1x9 stale"}, ()),
     "GatewayNotHealthy": ({"gateway_upstream_up": 0}, ()),
     **{
         f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())
@@ -203,5 +205,26 @@ def test_the_operators_rules_tell_two_clusters_of_one_name_apart(tmp_path: Path)
             others | node(pod, {**on_time, "ready": 0}),
             f"NodeNotReady {OURS},{own}",
         ),
+    ]
+    check(tmp_path, file, stories)
+
+
+@pytest.mark.slow
+def test_a_cluster_gets_an_alert_without_a_gateway_that_reaches_it(tmp_path: Path) -> None:
+    group = {
+        "name": "a",
+        "rules": alerts.rules("", alerts.Target("a", "demo", 1, has_gateway=True)),
+    }
+    file = tmp_path / "rules.yml"
+    file.write_text(yaml.safe_dump({"groups": [group]}))
+    nodes, down = node(f'{N1},pod="demo-0"'), f'GatewayDown {OURS},context_cluster="demo"'
+    first, second = (
+        f'contextstore_gateway_store_up{{namespace="a",pod="demo-gateway-7f-{name}"}}'
+        for name in "xy"
+    )
+    stories = [
+        story("one of two works", {**nodes, first: 0, second: 1}),
+        story("none reaches the store", {**nodes, first: 0, second: 0}, down),
+        story("no pod has ever run", nodes, down),
     ]
     check(tmp_path, file, stories)

@@ -164,7 +164,13 @@ def test_a_replaced_key_ends_with_its_grace_period_and_never_returns(run: Run) -
         await operator.reconcile()
         assert rights(operator, first) is None
 
-        wish(operator, rotation=0, gracePeriod="0s")
+        wish(operator, rotation=0)  # as Flux does
+        assert await ready(operator) == second
+        assert "set spec.rotation above 1" in condition(operator)["message"]
+        wish(operator, rotation=1)
+        assert await ready(operator) == second
+
+        wish(operator, rotation=2, gracePeriod="0s")
         third = await ready(operator)
         assert [bool(rights(operator, one)) for one in (first, second, third)] == [
             False,

@@ -240,6 +240,26 @@ def test_kubectl_rollout_restart_restarts_the_pods_one_by_one(run: Run) -> None:
     run(check)
 
 
+def test_a_request_for_a_restart_that_is_removed_restarts_nothing(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        def uids() -> set[str]:
+            return {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")}
+
+        operator.wish(replicas=1)
+        await operator.rest(1)
+        for value in ("monday", "friday"):
+            before = uids()
+            operator.wish({names.RESTARTED_AT: value}, replicas=1)
+            await operator.until(lambda: not before & uids(), "another pod")  # noqa: B023
+            await operator.rest(1)
+            after = uids()
+            operator.wish(replicas=1)
+            await reconciles(operator, 3)
+            assert uids() == after
+
+    run(check)
+
+
 # --- corrected mistakes -----------------------------------------------------------------------
 
 

@@ -254,7 +254,9 @@ def test_a_rotation_replaces_the_nodes_secret_once_all_have_the_new_one(
         await operator.reconcile()
         assert known() == [new, old], "one node does not respond"
         operator.cluster.world.broken.clear()
+        operator.wish(replicas=3)  # Flux removes the annotation.
         await operator.until(lambda: known() == [new], "the old secret is removed")
+        operator.wish(rotation, replicas=3)
         await operator.rest(3)
         assert known() == [new], "one rotation for one annotation"
         assert {one["metadata"]["uid"] for one in operator.kubernetes.all("Pod")} == pods, (

@@ -2,11 +2,9 @@
 Missing reports change nothing."""
 
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
 
-from context_gateway.process import gateway as gateway_command
 from context_node.cli.cluster.text import age_text, status_text
 from context_node.control.health.cluster_view import (
     ArchiveView,
@@ -18,9 +16,6 @@ from context_node.control.health.cluster_view import (
 )
 from context_node.control.health.services import CONNECTING, HEALTHY, OutsideService, ServiceView
 from context_operator.planning.service_health import coarse_lag, to_reason
-from context_operator.resources import names
-from support.gateway.gateways import running_gateway
-from support.gateway.model_server import running_model
 from support.kubernetes.operator_runner import Operator, Run
 
 ARCHIVE: dict[str, Any] = {"postgres": {"secretRef": {"name": "pg", "key": "uri"}}}
@@ -216,40 +211,3 @@ def test_sizes_and_ages_are_short() -> None:
         "10 h",
         "3 days",
     ]
-
-
-@pytest.mark.slow
-def test_a_gateway_is_deployed_reported_and_removed(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def check(operator: Operator) -> None:
-        kubernetes, secret = operator.kubernetes, {"secretRef": {"name": "model"}}
-        with running_model() as model, running_gateway("http://127.0.0.1:1", model.url) as real:
-            operator.wish(replicas=1, gateway={"upstream": "http://vllm:8000", **secret})
-            await operator.rest(1)
-            [deployment] = kubernetes.all("Deployment")
-            template, meta = deployment["spec"]["template"], deployment["metadata"]
-            options = gateway_command.make_context(
-                "", template["spec"]["containers"][0]["args"][1:]
-            )
-            assert options.params["url"] == operator.status["endpoints"]["client"]
-            assert operator.condition("GatewayHealthy")["reason"] == "NoResponse"
-            monkeypatch.setattr(names, "GATEWAY_PORT", urlsplit(real.url).port)
-            pod = {
-                **template["metadata"],
-                "name": "demo-gateway-1-a",
-                "namespace": meta["namespace"],
-            }
-            kubernetes.put({"kind": "Pod", "metadata": pod, "status": {"podIP": "127.0.0.1"}})
-            await operator.reconcile()
-            assert operator.condition("GatewayHealthy")["status"] == "True"
-        with running_gateway("http://127.0.0.1:1", model.url) as real:
-            monkeypatch.setattr(names, "GATEWAY_PORT", urlsplit(real.url).port)
-            await operator.reconcile()
-        assert "unreachable" in operator.condition("GatewayHealthy")["message"]
-        assert operator.condition("Ready")["status"] == "True"
-        operator.wish(replicas=1, gateway=None)
-        await operator.reconcile()
-        assert not kubernetes.all("Deployment")
-
-    run(check)

@@ -264,6 +264,14 @@ groups:
     annotations:
       summary: The gateway's calls of the model fail.
       runbook_url: http://127.0.0.1:4000/runbook#the-gateway-does-not-reach-the-model
+  - alert: ContextStoreGatewayDown
+    expr: group by (namespace, job) (present_over_time(contextstore_gateway_store_up{job!=""}[1d]) or up{job=~".*gateway.*"}) unless on (namespace, job) contextstore_gateway_store_up{job!=""} == 1
+    for: 2m
+    labels:
+      severity: critical
+    annotations:
+      summary: No gateway runs and reaches the store.
+      runbook_url: http://127.0.0.1:4000/runbook#the-gateway-is-down
   - alert: ContextStoreArchiveLate
     expr: max by (namespace, job) (contextstore_archive_late) == 1
     for: 1m

@@ -39,7 +39,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: The wanted key. Only a change of `rotation`, or of the key in `keySecretRef`, replaces it.
+              description: The wanted key. Only a higher `rotation`, or another key in `keySecretRef`, replaces it.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
@@ -107,7 +107,7 @@ spec:
                       pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$'
                     key: {type: string, default: api-key, minLength: 1, maxLength: 253, description: Entry of the Secret.}
                 rotation:
-                  description: Another number gives the Secret a new key. An earlier number never brings an old key back. It has no effect with `keySecretRef`.
+                  description: A number above `status.rotation` gives the Secret a new key. A lower one does nothing. It has no effect with `keySecretRef`.
                   type: integer
                   format: int64
                   default: 0
@@ -126,7 +126,7 @@ spec:
                 observedGeneration: {type: integer, format: int64, description: Newest generation that the operator has processed.}
                 secretName: {type: string, description: Secret with the key.}
                 keyId: {type: string, description: "Id of the newest key, as in the nodes' logs."}
-                rotation: {type: integer, format: int64, description: Value of `spec.rotation` for which that key was made.}
+                rotation: {type: integer, format: int64, description: Highest value of `spec.rotation` so far.}
                 previousKeys:
                   description: Replaced keys that are still valid.
                   type: array

@@ -212,6 +212,8 @@ class ContextKeyKeeper:
         if previous := key.status.previous_keys:
             until = key.valid_until(previous[-1], self._now())
             sentence += f" Restart its apps: the previous key ends at {until:%Y-%m-%dT%H:%M:%SZ}."
+        if key.spec.rotation < key.status.rotation:
+            sentence += f" To replace it, set spec.rotation above {key.status.rotation}."
         return Diagnosis(ACCEPTED, sentence)
 
     async def _read_secret(self, key: ContextKey, name: str) -> Object | None:

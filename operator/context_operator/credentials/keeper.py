@@ -182,14 +182,14 @@ class CredentialKeeper:
         return entries(await self._get("Secret", cluster, name)).get("operator-key", "")
 
     async def rotate_secret(self, cluster: Cluster, accepted: Collection[tuple[str, ...]]) -> str:
-        """Take the next step of a rotation of the nodes' secret, if the user asks for one. Returns
-        a description of the step, or an empty string.
+        """Take the next step of a rotation of the nodes' secret, if the user has asked for one.
+        Returns a description of the step, or an empty string.
 
         `accepted`: for each member, the names of the secrets that it accepts; empty for one that
         does not respond.
         """
         wish = cluster.metadata.annotations.get(names.ROTATE_SECRET)
-        if wish is None or not accepted:
+        if not accepted:
             return ""
         name = names.secrets(cluster.metadata.name)
         found = await self._get("Secret", cluster, name)
@@ -197,7 +197,7 @@ class CredentialKeeper:
         followed = ((found or {"metadata": {}})["metadata"].get("annotations") or {}).get(
             names.ROTATE_SECRET
         )
-        if len(known) == 1 and followed != wish and all(accepted):
+        if len(known) == 1 and wish not in (None, followed) and all(accepted):
             known, sentence = (
                 [secrets.token_hex(32), *known],
                 "The nodes get a new secret, and accept the old one until all have the new one.",

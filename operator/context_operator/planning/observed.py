@@ -118,16 +118,21 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
-    """The cluster with a restart that `kubectl rollout restart` has requested of its
-    StatefulSet."""
-    template = {} if stateful_set is None else stateful_set["spec"]["template"]["metadata"]
-    asked = (template.get("annotations") or {}).get(names.KUBECTL_RESTARTED_AT)
-    if asked is None or names.KUBECTL_RESTARTED_AT in cluster.spec.pod_template.annotations:
+    """The cluster with the last request of each kind for a restart: by its own annotation, and by
+    `kubectl rollout restart`. One that is removed still counts, or the pods would restart again."""
+    if stateful_set is None:
         return cluster
+    held = stateful_set["metadata"].get("annotations") or {}
+    kept = {name: held[name] for name in (names.RESTARTED_AT, names.ROLLED_AT) if name in held}
+    of_pods = stateful_set["spec"]["template"]["metadata"].get("annotations") or {}
+    asked = of_pods.get(names.KUBECTL_RESTARTED_AT)
+    if (
+        asked is not None
+        and names.KUBECTL_RESTARTED_AT not in cluster.spec.pod_template.annotations
+    ):
+        kept[names.ROLLED_AT] = asked
     meta = cluster.metadata
-    both = f"{meta.annotations.get(names.RESTARTED_AT, '')} {asked}"
-    annotations = {**meta.annotations, names.RESTARTED_AT: both}
-    return replace(cluster, metadata=replace(meta, annotations=annotations))
+    return replace(cluster, metadata=replace(meta, annotations={**kept, **meta.annotations}))
 
 
 def build_observed(

@@ -10,8 +10,6 @@ from context_node.control.health.cluster_view import ArchiveView, bytes_text
 from context_node.control.health.services import CONNECTING, SERVICE_RUNBOOK, OutsideService
 from context_operator.planning.observed import Observed
 from context_operator.planning.steps import Diagnosis
-from context_operator.resources import names
-from context_operator.resources.alerts import GATEWAY_SECTION
 from context_operator.resources.spec import Cluster, Object
 
 RUNBOOK = "docs/operating/troubleshooting.md"
@@ -88,18 +86,6 @@ _REASONS = {"": "Working", "login": "LoginRefused", "key": "KeyMissing", "status
 def conditions(cluster: Cluster, observed: Observed) -> list[tuple[str, bool | None, str, str]]:
     """Type, status, reason and message of the condition of each service."""
     return [(SERVICES[one].kind, *_condition(one, cluster, observed)) for one in SERVICES]
-
-
-def gateway_condition(cluster: Cluster, problems: Sequence[str]) -> tuple[bool | None, str, str]:
-    """`problems` as in `ReconcileOutcome.upstream_problems`."""
-    if cluster.spec.gateway is None:
-        return None, "NotConfigured", "There is no gateway: spec.gateway is not set."
-    if not problems:
-        name = names.gateway(cluster.metadata.name)
-        return None, "NoResponse", f"No pod of Deployment {name} reports its state."
-    if problem := max(problems):
-        return False, "UpstreamFailing", f"{problem} Runbook: {RUNBOOK}#{GATEWAY_SECTION}"
-    return True, "Working", "The gateway reaches the model's server."
 
 
 def fault(cluster: Cluster, observed: Observed) -> Diagnosis | None:

@@ -10,7 +10,14 @@ from typing import Any
 
 from context_node.control.health.cluster_view import NodeView
 from context_node.control.health.conditions import ABSENT
-from context_operator.planning import health, machine_status, service_health, upgrade, wording
+from context_operator.planning import (
+    gateway_status,
+    health,
+    machine_status,
+    service_health,
+    upgrade,
+    wording,
+)
 from context_operator.planning.observed import Desired, Observed, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
@@ -31,6 +38,7 @@ def build_status(
     fault = fault or service_health.fault(cluster, observed)
     stall = health.stall(outcome)
     pending = health.pending(cluster, desired, observed, outcome)
+    pending = pending or gateway_status.lack(cluster, outcome.gateway)
     operation = _operation(cluster, outcome, pending, now)
     status: Object = {
         "observedGeneration": meta.generation,
@@ -59,10 +67,7 @@ def build_status(
                 ("Rebalancing", *_rebalancing(outcome)),
                 ("ScaleAllowed", *_scale_allowed(desired, observed, outcome)),
                 *service_health.conditions(cluster, observed),
-                (
-                    service_health.GATEWAY,
-                    *service_health.gateway_condition(cluster, outcome.upstream_problems),
-                ),
+                (service_health.GATEWAY, *gateway_status.condition(cluster, outcome.gateway)),
                 ("BackupHealthy", *_backup_healthy(outcome)),
                 ("StorageResized", *_storage_resized(outcome)),
                 (upgrade.KIND, *upgrade.condition(cluster, desired, observed, now)),
@@ -98,12 +103,11 @@ def _endpoints(cluster: Cluster, is_tls: bool) -> Object:
     meta, auth = cluster.metadata, cluster.spec.auth
     given = auth.api_keys_secret_ref.name if auth.api_keys_secret_ref is not None else ""
     secret = names.api_key(meta.name) if auth.generate_key else given
-    gateway = f"{names.gateway(meta.name)}.{meta.namespace}.svc"
+    host = f"{names.gateway(meta.name)}.{meta.namespace}.svc:{names.GATEWAY_PORT}"
+    gateway = f"{'https' if is_tls else 'http'}://{host}/v1"
     return {
         "client": names.client_url(cluster, is_tls=is_tls),
-        **(
-            {"gateway": f"http://{gateway}:{names.GATEWAY_PORT}/v1"} if cluster.spec.gateway else {}
-        ),
+        **({"gateway": gateway} if cluster.spec.gateway else {}),
         **({"apiKeySecret": secret} if secret else {}),
         **({"caConfigMap": names.authority(meta.name)} if is_tls else {}),
     }

@@ -186,6 +186,18 @@ class Decision:
 
 
 @dataclass(frozen=True, slots=True)
+class GatewayState:
+    """The pods of a cluster's gateway."""
+
+    ready: int = 0
+    is_rolled_out: bool = False
+    """Whether all wanted pods are ready, with the newest template."""
+    upstream_problems: tuple[str, ...] = ()
+    store_problems: tuple[str, ...] = ()
+    """For each pod that has responded: why it does not reach the model or the store, or empty."""
+
+
+@dataclass(frozen=True, slots=True)
 class ReconcileOutcome:
     """One reconcile of a cluster."""
 
@@ -204,8 +216,7 @@ class ReconcileOutcome:
     default_image: str = ""
     """The image for a spec that names none; empty if none was needed yet."""
     backups: BackupSummary | None = None
-    upstream_problems: tuple[str, ...] = ()
-    """For each pod of the gateway that has answered: why it does not reach the model, or empty."""
+    gateway: GatewayState = GatewayState()
     restore: Object | None = None
     """`status.restore`, empty without a restore. None, as for `backups`, if it was not read."""
     moves_left: int | None = None

@@ -8,16 +8,26 @@ DNS = {"ports": [{"port": port, "protocol": one} for port in (53, 5353) for one 
 
 
 def disruption_budget(cluster: Cluster, may_lose: int) -> Object:
-    """PodDisruptionBudget NAME. `may_lose` pods may be evicted now. Pods that are not ready may
-    always be evicted, because they serve nothing."""
+    """PodDisruptionBudget NAME. `may_lose` pods may be evicted now."""
     name = cluster.metadata.name
+    return _budget(names.metadata(cluster, name), names.selector(name), may_lose)
+
+
+def gateway_disruption_budget(cluster: Cluster) -> Object:
+    """PodDisruptionBudget NAME-gateway."""
+    selector = names.gateway_selector(cluster.metadata.name)
+    return _budget(names.gateway_metadata(cluster), selector, 1)
+
+
+def _budget(metadata: Object, selector: dict[str, str], may_lose: int) -> Object:
+    """Pods that are not ready may always be evicted, because they serve nothing."""
     return {
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
-        "metadata": names.metadata(cluster, name),
+        "metadata": metadata,
         "spec": {
             "maxUnavailable": may_lose,
-            "selector": {"matchLabels": names.selector(name)},
+            "selector": {"matchLabels": selector},
             "unhealthyPodEvictionPolicy": "AlwaysAllow",
         },
     }

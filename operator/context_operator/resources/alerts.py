@@ -36,6 +36,7 @@ RESTORE_FAILED, RESTORE_SLOW = "RestoreFailed", "RestoreSlow"
 FOREIGN_BACKUPS, ERASURES_NOT_SAVED = "ForeignBackups", "ErasuresNotSaved"
 FOREIGN_SECTION = "the-destination-has-backups-of-another-cluster"
 GATEWAY_SECTION = "the-gateway-does-not-reach-the-model"
+GATEWAY_DOWN_SECTION = "the-gateway-is-down"
 STATUS_ALERTS = {
     RESTORE_FAILED: ("5m", "critical", "The restore has failed.", "a-restore-is-not-complete"),
     RESTORE_SLOW: ("1h", "warning", "The restore is not complete.", "a-restore-is-not-complete"),
@@ -66,6 +67,7 @@ class Target:
     """The user's labels for its alerts."""
     problems: tuple[str, ...] = ()
     """Names of `STATUS_ALERTS`."""
+    has_gateway: bool = False
 
     @property
     def matchers(self) -> str:
@@ -324,6 +326,15 @@ def _of_services(target: Target | None) -> Iterator[Alert]:
         "The gateway's calls of the model fail.",
         GATEWAY_SECTION,
     )
+    store_up = f"contextstore_gateway_store_up{{{own}}}"
+    if target is None:
+        known = f'present_over_time({store_up}[1d]) or up{{job=~".*gateway.*"}}'
+        down = f"group by ({CLUSTER}) ({known}) unless on ({CLUSTER}) {store_up} == 1"
+    else:
+        down = f"group by ({CLUSTER}) ({_series(target, 'ready')}) unless on () {store_up} == 1"
+    if target is None or target.has_gateway:
+        summary = "No gateway runs and reaches the store."
+        yield Alert("GatewayDown", down, "2m", "critical", summary, GATEWAY_DOWN_SECTION)
 
 
 def _of_copies(target: Target | None) -> Iterator[Alert]:

@@ -4,7 +4,7 @@ A command's result goes to the termination message of its container, so the oper
 to logs. `planning/job_state.py` reads it.
 """
 
-from context_operator.resources import buckets, identity, names
+from context_operator.resources import buckets, identity, names, pods
 from context_operator.resources.alerts import ERASURES_NOT_SAVED, FOREIGN_BACKUPS
 from context_operator.resources.spec import (
     BackupSpec,
@@ -14,7 +14,6 @@ from context_operator.resources.spec import (
     Retention,
     parse_duration_s,
 )
-from context_operator.resources.statefulset import GROUP_ID
 
 CONTAINER = "backup"
 FOLDER = "/backups"
@@ -170,8 +169,8 @@ def backup(
     assigns_user: bool,
 ) -> Object:
     """The `spec` of a Job that stores the backup `name`, and then applies the retention to the
-    backups of `cluster_id`. Other clusters may use the same destination. `is_tls`: as the pods
-    serve now."""
+    backups of `cluster_id` and its predecessors. Other clusters may use the same destination.
+    `is_tls`: as the pods serve now."""
     meta = cluster.metadata
     container = _container(
         cluster,
@@ -257,13 +256,11 @@ def _container(
         "name": CONTAINER,
         "command": ["sh", "-c", words[0], "sh", *words[1:]],
         "env": [
-            *cluster.spec.pod_template.env,  # such as HTTPS_PROXY
             *({"name": variable, "value": value} for variable, value in values.items()),
             *({"name": variable, "valueFrom": source} for variable, source in sources.items()),
         ],
         "envFrom": buckets.credentials(destination),
         "resources": _resources(cluster),
-        "terminationMessagePolicy": "FallbackToLogsOnError",
     }
 
 
@@ -298,42 +295,8 @@ def _job_spec(
 def _template(
     cluster: Cluster, container: Object, more: Object, labels: dict[str, str], *, assigns_user: bool
 ) -> Object:
-    """A pod that meets the restricted Pod Security Standard, and may run where the nodes may."""
-    name, spec = cluster.metadata.name, cluster.spec
-    given = spec.pod_template
-    container = {
-        **container,
-        **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-            **given.container_security_context,
-        },
-    }
-    optional = {
-        "imagePullSecrets": spec.image_pull_secrets,
-        "nodeSelector": spec.node_selector,
-        "tolerations": spec.tolerations,
-        "priorityClassName": spec.priority_class_name,
-    }
-    pod = {
-        "restartPolicy": "Never",
-        "serviceAccountName": given.service_account_name or name,
-        # Workload identity does not need it: the clouds' webhooks mount a token of their own.
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": 2,  # the commands may be killed at any time
-        "securityContext": {
-            "runAsNonRoot": True,
-            **({} if assigns_user else {"fsGroup": GROUP_ID}),
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-            **given.security_context,
-        },
-        "containers": [container],
-        **{field: value for field, value in optional.items() if value},
-        **more,
-    }
-    labels = {**given.labels, **labels, **names.labels(name), **names.job_selector(name)}
-    return {"metadata": names.inherit(cluster, labels, given.annotations), "spec": pod}
+    name = cluster.metadata.name
+    # The commands may be killed at any time.
+    own = {"restartPolicy": "Never", "terminationGracePeriodSeconds": 2, **more}
+    labels = {**labels, **names.labels(name), **names.job_selector(name)}
+    return pods.template(cluster, container, own, labels, assigns_user=assigns_user)

@@ -124,7 +124,7 @@ def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
     usable. Generated ids end with the generation, so none returns."""
     status, spec = key.status, key.spec
     key_id = id_and_hash(given)[0] or status.key_id
-    is_current = identity.is_generated(key_id) and status.rotation == spec.rotation
+    is_current = identity.is_generated(key_id) and status.rotation >= spec.rotation
     if spec.key_secret_ref is None and not is_current:
         key_id = f"{key.stem}{key.metadata.generation}"
     previous = [
@@ -133,7 +133,8 @@ def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
         if one.key_id not in ("", key_id)
         and datetime.fromisoformat(now) < key.valid_until(one, now)
     ]
-    return replace(status, key_id=key_id, rotation=spec.rotation, previous_keys=previous)
+    rotation = max(status.rotation, spec.rotation)  # Flux removes a number that kubectl has set.
+    return replace(status, key_id=key_id, rotation=rotation, previous_keys=previous)
 
 
 def id_and_hash(plain: str) -> tuple[str, str]:

@@ -1,49 +1,52 @@
-"""The objects of `spec.gateway`: pods that serve the Responses API in front of a model's server."""
+"""The objects of `spec.gateway`: pods that serve OpenAI's API in front of a model's server."""
 
-from context_operator.resources import names
+from context_operator.resources import names, pods
 from context_operator.resources.spec import Cluster, GatewaySpec, Object
-from context_operator.resources.statefulset import GROUP_ID, spread
 
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
-GRACE_S = 130
-"""A gateway lets its responses end for two minutes."""
+REPLICAS = 2
+"""Number of pods, unless the spec or an autoscaler sets another."""
+
+DRAIN_S, STOP_S = 120, 10
+"""A gateway lets its answers end for at least so long, and needs this much more to stop."""
 
 
-def deployment(cluster: Cluster, image: str, *, is_tls: bool, assigns_user: bool) -> Object:
-    """Deployment NAME-gateway. `is_tls`: whether the nodes offer TLS. `assigns_user` as in
-    `statefulset.Chosen`."""
+def deployment(
+    cluster: Cluster, image: str, found: Object | None, *, is_tls: bool, assigns_user: bool
+) -> Object:
+    """Deployment NAME-gateway. `found` is the existing one. `is_tls`: whether the nodes offer TLS;
+    the gateway then does too. `assigns_user` as in `pods.template`."""
     name, spec = cluster.metadata.name, cluster.spec
-    gateway, own = spec.gateway or GatewaySpec(upstream=""), names.gateway_selector(name)
-    pod: Object = {
-        "serviceAccountName": spec.pod_template.service_account_name or name,
-        "automountServiceAccountToken": False,
-        "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": GRACE_S,
-        "securityContext": {
-            "runAsNonRoot": True,
-            **({} if assigns_user else {"fsGroup": GROUP_ID}),
-            "seccompProfile": {"type": "RuntimeDefault"},
-            **spec.pod_template.security_context,
-        },
-        "containers": [_container(cluster, gateway, image, is_tls=is_tls)],
-        "topologySpreadConstraints": spread({"matchLabels": own}),
+    gateway, selector = spec.gateway or GatewaySpec(upstream=""), names.gateway_selector(name)
+    drain_s = max(DRAIN_S, spec.pod_template.termination_grace_period_seconds - STOP_S)
+    files = _files(cluster, gateway, is_tls=is_tls)
+    container = {
+        **_container(gateway, image, is_tls=is_tls),
+        "args": ["gateway", *_options(cluster, gateway, drain_s, is_tls=is_tls)],
+        "volumeMounts": [
+            {"name": volume["name"], "mountPath": path, "readOnly": True}
+            for path, volume in files.items()
+        ],
     }
-    optional = {
-        "volumes": _volumes(gateway),
-        "imagePullSecrets": spec.image_pull_secrets,
-        "nodeSelector": spec.node_selector,
-        "tolerations": spec.tolerations,
+    own = {
+        "terminationGracePeriodSeconds": drain_s + STOP_S,
+        "volumes": list(files.values()),
+        "topologySpreadConstraints": pods.spread({"matchLabels": selector}),
     }
-    pod |= {field: value for field, value in optional.items() if value}
-    labels = {**spec.pod_template.labels, **names.labels(name), **own}
+    labels, scheme = names.labels(name) | selector, {names.SCHEME: "https" if is_tls else "http"}
+    replicas = 0 if spec.hibernate else gateway.replicas
+    if replicas is None and not _is_scaled_by_others(found):
+        replicas = REPLICAS
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
         "metadata": names.gateway_metadata(cluster),
         "spec": {
-            "replicas": 0 if spec.hibernate else gateway.replicas,
-            "selector": {"matchLabels": own},
-            "template": {"metadata": names.inherit(cluster, labels), "spec": pod},
+            **({} if replicas is None else {"replicas": replicas}),
+            "selector": {"matchLabels": selector},
+            "template": pods.template(
+                cluster, container, own, labels, scheme, assigns_user=assigns_user
+            ),
         },
     }
 
@@ -59,8 +62,17 @@ def service(cluster: Cluster) -> Object:
     }
 
 
-def _container(cluster: Cluster, gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
-    spec = cluster.spec
+def _is_scaled_by_others(found: Object | None) -> bool:
+    """Whether an autoscaler or `kubectl scale` owns the number of pods
+    (https://kubernetes.io/docs/reference/using-api/server-side-apply/#transferring-ownership)."""
+    owners = [] if found is None else found["metadata"].get("managedFields") or []
+    return any(
+        one["manager"] != names.MANAGER and "f:replicas" in one["fieldsV1"].get("f:spec", {})
+        for one in owners
+    )
+
+
+def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bool) -> list[str]:
     options = {
         "upstream": gateway.upstream,
         "url": names.client_url(cluster, is_tls=is_tls),
@@ -70,17 +82,21 @@ def _container(cluster: Cluster, gateway: GatewaySpec, image: str, *, is_tls: bo
         "model-family": gateway.model_family,
         "policy": gateway.policy_ref and gateway.policy_ref.name,
         "truncation": gateway.truncation,
+        "drain-s": drain_s,
     }
-    authority = {
-        "configMapKeyRef": {"name": names.authority(cluster.metadata.name), "key": "ca.crt"}
-    }
-    live = {"httpGet": {"path": "/health/live", "port": "http"}, "timeoutSeconds": 5}
+    if is_tls:
+        files = {"tls-cert-file": "tls.crt", "tls-key-file": "tls.key", "ca-file": "ca.crt"}
+        options |= {option: f"{names.TLS_DIR}/{file}" for option, file in files.items()}
+    return [f"--{name}={value}" for name, value in options.items() if value is not None]
+
+
+def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
+    scheme = "HTTPS" if is_tls else "HTTP"
+    request = {"path": "/health/live", "port": "http", "scheme": scheme}
+    live = {"httpGet": request, "timeoutSeconds": 5}
     return {
         "name": "gateway",
         "image": image,
-        **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
-        "args": ["gateway", *[f"--{name}={at}" for name, at in options.items() if at is not None]],
-        "env": [{"name": "CONTEXTSTORE_CA_CERT", "valueFrom": authority}] if is_tls else [],
         "ports": [{"name": "http", "containerPort": names.GATEWAY_PORT, "protocol": "TCP"}],
         "resources": gateway.resources or {"requests": {"cpu": "50m", "memory": "128Mi"}},
         # It stays ready without the model's server, so that callers get the reason.
@@ -88,23 +104,15 @@ def _container(cluster: Cluster, gateway: GatewaySpec, image: str, *, is_tls: bo
         "livenessProbe": {**live, "periodSeconds": 10, "failureThreshold": 6},
         # The Service forgets a pod a moment after it was told to stop.
         "lifecycle": {"preStop": {"exec": {"command": ["sleep", "5"]}}},
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-            **spec.pod_template.container_security_context,
-        },
-        "volumeMounts": [
-            {"name": one["name"], "mountPath": KEY_DIR, "readOnly": True}
-            for one in _volumes(gateway)
-        ],
-        "terminationMessagePolicy": "FallbackToLogsOnError",
     }
 
 
-def _volumes(gateway: GatewaySpec) -> list[Object]:
-    """The key as a file, so that running pods get a new one. They start even without it."""
-    if (entry := gateway.secret_ref) is None:
-        return []
-    source = {"secretName": entry.name, "items": [{"key": entry.key, "path": KEY_FILE}]}
-    return [{"name": "upstream", "secret": {**source, "optional": True, "defaultMode": 0o440}}]
+def _files(cluster: Cluster, gateway: GatewaySpec, *, is_tls: bool) -> dict[str, Object]:
+    """The volumes, by their folder. Pods start even without the key of the model's server."""
+    found = {}
+    if (entry := gateway.secret_ref) is not None:
+        items = [{"key": entry.key, "path": KEY_FILE}]
+        found[KEY_DIR] = pods.secret_volume("upstream", entry.name, items=items, optional=True)
+    if is_tls:
+        found[names.TLS_DIR] = pods.secret_volume("tls", names.tls(cluster.metadata.name))
+    return found

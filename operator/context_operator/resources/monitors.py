@@ -8,11 +8,6 @@ from context_operator.resources.spec import Cluster, Object
 def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
     """PodMonitor NAME. Each pod is scraped with its own scheme."""
     name = cluster.metadata.name
-    trusts = {
-        "ca": {"configMap": {"name": names.authority(name), "key": "ca.crt"}},
-        "serverName": f"{name}.{cluster.metadata.namespace}.svc",
-    }
-    tls: Object = {"scheme": "https", "tlsConfig": trusts}
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
@@ -39,7 +34,7 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
                             "targetLabel": "__scheme__",
                         },
                     ],
-                    **(tls if cluster.spec.is_tls or has_tls_pods else {}),
+                    **(_over_tls(cluster) if cluster.spec.is_tls or has_tls_pods else {}),
                 }
             ],
             "podTargetLabels": ["app.kubernetes.io/instance"],
@@ -47,16 +42,16 @@ def pod_monitor(cluster: Cluster, *, has_tls_pods: bool = False) -> Object:
     }
 
 
-def gateway_monitor(cluster: Cluster) -> Object:
+def gateway_monitor(cluster: Cluster, *, is_tls: bool) -> Object:
     """PodMonitor NAME-gateway."""
-    monitoring = cluster.spec.monitoring
+    monitoring, tls = cluster.spec.monitoring, _over_tls(cluster) if is_tls else {}
     return {
         "apiVersion": "monitoring.coreos.com/v1",
         "kind": "PodMonitor",
         "metadata": names.gateway_metadata(cluster, monitoring.labels),
         "spec": {
             "selector": {"matchLabels": names.gateway_selector(cluster.metadata.name)},
-            "podMetricsEndpoints": [{"port": "http", "interval": monitoring.interval}],
+            "podMetricsEndpoints": [{"port": "http", "interval": monitoring.interval, **tls}],
         },
     }
 
@@ -88,9 +83,18 @@ def target(cluster: Cluster) -> alerts.Target:
     schedule = spec.backup and spec.backup.schedule
     age_s_max = backup_age_s_max(schedule) if schedule else None
     labels = spec.monitoring.alert_labels
+    has_gateway = spec.gateway is not None and spec.gateway.replicas != 0
     return alerts.Target(
-        meta.namespace, meta.name, spec.replicas, age_s_max, labels, problems=_problems(cluster)
+        meta.namespace, meta.name, spec.replicas, age_s_max, labels, _problems(cluster), has_gateway
     )
+
+
+def _over_tls(cluster: Cluster) -> Object:
+    """The fields of an endpoint with TLS. The gateway has the nodes' certificate."""
+    meta = cluster.metadata
+    authority = {"configMap": {"name": names.authority(meta.name), "key": "ca.crt"}}
+    trusts = {"ca": authority, "serverName": f"{meta.name}.{meta.namespace}.svc"}
+    return {"scheme": "https", "tlsConfig": trusts}
 
 
 def _problems(cluster: Cluster) -> tuple[str, ...]:

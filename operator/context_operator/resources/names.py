@@ -60,6 +60,8 @@ RESTARTED_AT = f"{GROUP}/restartedAt"
 """Annotation of a cluster: a new value restarts its pods, one by one."""
 KUBECTL_RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 """Annotation that `kubectl rollout restart` gives the pods' template."""
+ROLLED_AT = f"{GROUP}/rolledAt"
+"""Annotation of a StatefulSet: the last value of `KUBECTL_RESTARTED_AT`."""
 ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """Annotation of a cluster: a new value changes the secret with which its nodes authenticate each
 other. On the Secret: the last value that was handled."""
@@ -208,7 +210,7 @@ def job_policy(cluster: str) -> str:
 
 
 def gateway(cluster: str) -> str:
-    """The Deployment, the Service, the NetworkPolicy and the PodMonitor of the gateway."""
+    """The Deployment of the gateway, and all its other objects."""
     return f"{cluster}-gateway"
 
 

@@ -149,7 +149,7 @@ class EmbeddingsSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
 class GatewaySpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     upstream: str
     secret_ref: SecretEntry | None = None
-    replicas: int = 2
+    replicas: int | None = None
     context_tokens: int | None = None
     model_family: str | None = None
     policy_ref: NameRef | None = None

@@ -6,13 +6,11 @@ from dataclasses import dataclass
 
 import msgspec
 
-from context_operator.resources import buckets, embeddings, names
+from context_operator.resources import buckets, embeddings, names, pods
+from context_operator.resources.pods import secret_volume, spread
 from context_operator.resources.settings import environment as settings_environment
 from context_operator.resources.settings import settings
 from context_operator.resources.spec import Cluster, Object, PodTemplate
-
-GROUP_ID = 10001
-"""Group of the image's user. Without it, the user could not write to the volumes."""
 
 RETENTION = "persistentVolumeClaimRetentionPolicy"
 
@@ -46,7 +44,7 @@ def stateful_set(cluster: Cluster, chosen: Chosen) -> Object:
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
-        "metadata": names.metadata(cluster, meta.name),
+        "metadata": names.metadata(cluster, meta.name, annotations=restarts(cluster)),
         "spec": {
             "replicas": chosen.replicas,
             "serviceName": names.peers(meta.name),
@@ -105,6 +103,12 @@ def template_hash(found: Object) -> str:
     return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
 
+def restarts(cluster: Cluster) -> dict[str, str]:
+    """The annotations that have asked for restarts. The StatefulSet keeps a copy of them."""
+    given = cluster.metadata.annotations
+    return {name: given[name] for name in (names.RESTARTED_AT, names.ROLLED_AT) if name in given}
+
+
 def restart_hash(cluster: Cluster, image: str) -> str:
     """The hash of the user's settings for pods. It excludes parts that only this version of the
     operator adds, so a newer operator restarts nothing."""
@@ -144,106 +148,46 @@ def restart_hash(cluster: Cluster, image: str) -> str:
             spec.pod_template.service_account_name,
         ],
         "pull": [spec.image_pull_policy, spec.image_pull_secrets],
-        "restarted_at": cluster.metadata.annotations.get(names.RESTARTED_AT),
+        "restarted_at": restarts(cluster),
         **additions,
     }
     return hashlib.sha256(json.dumps(chosen, sort_keys=True).encode()).hexdigest()[:16]
 
 
 def pod_template(cluster: Cluster, image: str, *, assigns_user: bool = False) -> Object:
-    """The template of the pods. It meets the restricted Pod Security Standard. `assigns_user` as in
-    `Chosen`."""
-    meta, spec = cluster.metadata, cluster.spec
-    template = spec.pod_template
-    pod: Object = {
-        "serviceAccountName": template.service_account_name or meta.name,
-        "automountServiceAccountToken": False,
-        # Otherwise Kubernetes adds variables for each Service, which could have the names of ours.
-        "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": template.termination_grace_period_seconds,
-        "securityContext": {
-            "runAsNonRoot": True,
-            **({} if assigns_user else {"fsGroup": GROUP_ID}),
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-            **template.security_context,
-        },
-        "containers": [container(cluster, image), *template.containers],
-        "volumes": [
-            {"name": "keys", "secret": {"secretName": names.keys(meta.name), "defaultMode": 0o440}},
-            {"name": "cluster", "secret": secret_source(meta.name)},
-            {
-                "name": "compactor-keys",
-                "secret": {
-                    "secretName": names.compactor_keys(meta.name),
-                    "optional": True,  # it exists only if a policy has a key
-                    "defaultMode": 0o440,
-                },
-            },
-            {"name": "tmp", "emptyDir": {}},
-            {
-                "name": "peer-tls",
-                "secret": {"secretName": names.peer_tls(meta.name), "defaultMode": 0o440},
-            },
-            *(
-                [
-                    {
-                        "name": "tls",
-                        "secret": {"secretName": names.tls(meta.name), "defaultMode": 0o440},
-                    }
-                ]
-                if spec.is_tls
-                else []
-            ),
-            *archive_volume(cluster),
-            *embeddings.volumes(cluster),
-            *buckets.node_volumes(spec.files.object_storage),
-            *template.volumes,
-        ],
-        **placement(cluster, {"matchLabels": names.selector(meta.name)}),
+    """The template of the pods. `assigns_user` as in `Chosen`."""
+    name, spec = cluster.metadata.name, cluster.spec
+    own = {
+        "terminationGracePeriodSeconds": spec.pod_template.termination_grace_period_seconds,
+        "volumes": _volumes(cluster),
+        **placement(cluster, {"matchLabels": names.selector(name)}),
     }
-    optional = {
-        "imagePullSecrets": spec.image_pull_secrets,
-        "nodeSelector": spec.node_selector,
-        "tolerations": spec.tolerations,
-        "priorityClassName": spec.priority_class_name,
-        "initContainers": template.init_containers,
-    }
-    pod.update({name: value for name, value in optional.items() if value})
-    labels = {**template.labels, **names.labels(meta.name)}
     annotations = {
-        **template.annotations,
         names.SCHEME: "https" if spec.is_tls else "http",
         names.RESTART_HASH: restart_hash(cluster, image),
     }
-    return {"metadata": names.inherit(cluster, labels, annotations), "spec": pod}
+    node, labels = container(cluster, image), names.labels(name)
+    return pods.template(cluster, node, own, labels, annotations, assigns_user=assigns_user)
 
 
-def secret_source(cluster: str) -> Object:
-    """The nodes' secret as a file, so that running pods get a new one. The Secret's other entry,
-    the operator's key, is not mounted."""
-    items = [{"key": "cluster-secret", "path": names.SECRET_FILE}]
-    return {"secretName": names.secrets(cluster), "items": items, "defaultMode": 0o440}
-
-
-def archive_volume(cluster: Cluster) -> list[Object]:
-    """The archive's URI as a file, so that running pods get a new one. Pods start even if the
-    Secret is missing."""
-    postgres = cluster.spec.archive.postgres
-    if postgres is None:
-        return []
-    items = [{"key": postgres.secret_ref.key, "path": names.ARCHIVE_FILE}]
-    return [
-        {
-            "name": "archive",
-            "secret": {
-                "secretName": postgres.secret_ref.name,
-                "items": items,
-                "optional": True,
-                "defaultMode": 0o440,
-            },
-        }
+def _volumes(cluster: Cluster) -> list[Object]:
+    name, spec = cluster.metadata.name, cluster.spec
+    # The other entry of this Secret is the operator's key.
+    of_nodes = [{"key": "cluster-secret", "path": names.SECRET_FILE}]
+    found = [
+        secret_volume("keys", names.keys(name)),
+        secret_volume("cluster", names.secrets(name), items=of_nodes),
+        # It exists only if a policy has a key.
+        secret_volume("compactor-keys", names.compactor_keys(name), optional=True),
+        {"name": "tmp", "emptyDir": {}},
+        secret_volume("peer-tls", names.peer_tls(name)),
     ]
+    if spec.is_tls:
+        found.append(secret_volume("tls", names.tls(name)))
+    if (postgres := spec.archive.postgres) is not None:
+        items = [{"key": postgres.secret_ref.key, "path": names.ARCHIVE_FILE}]
+        found.append(secret_volume("archive", postgres.secret_ref.name, items=items, optional=True))
+    return [*found, *embeddings.volumes(cluster), *buckets.node_volumes(spec.files.object_storage)]
 
 
 def container(cluster: Cluster, image: str) -> Object:
@@ -294,9 +238,8 @@ def container(cluster: Cluster, image: str) -> Object:
     return {
         "name": names.CONTAINER,
         "image": image,
-        **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
         "args": ["serve"],
-        "env": [*environment, *spec.pod_template.env],
+        "env": environment,
         "ports": [
             {"name": "http", "containerPort": names.CLIENT_PORT, "protocol": "TCP"},
             {"name": "peers", "containerPort": names.PEER_PORT, "protocol": "TCP"},
@@ -306,12 +249,6 @@ def container(cluster: Cluster, image: str) -> Object:
         "startupProbe": {**live, "periodSeconds": 2, "failureThreshold": 900},
         "livenessProbe": {**live, "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
         "readinessProbe": {**ready, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 2},
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-            **spec.pod_template.container_security_context,
-        },
         "volumeMounts": [
             {"name": names.DATA_VOLUME, "mountPath": names.DATA_DIR},
             {"name": "keys", "mountPath": names.KEYS_DIR, "readOnly": True},
@@ -335,9 +272,7 @@ def container(cluster: Cluster, image: str) -> Object:
             ),
             *embeddings.mounts(cluster),
             *buckets.node_mounts(bucket),
-            *spec.pod_template.volume_mounts,
         ],
-        "terminationMessagePolicy": "FallbackToLogsOnError",
     }
 
 
@@ -364,20 +299,6 @@ def placement(cluster: Cluster, selector: Object) -> Object:
         "topologySpreadConstraints": cluster.spec.topology_spread_constraints or spread(selector),
         "affinity": cluster.spec.affinity or apart(selector),
     }
-
-
-def spread(selector: Object) -> list[Object]:
-    """Spread pods evenly over zones and machines if possible. It is only a preference, because a
-    volume may bind a pod to its machine."""
-    return [
-        {
-            "maxSkew": 1,
-            "topologyKey": key,
-            "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": selector,
-        }
-        for key in ("topology.kubernetes.io/zone", "kubernetes.io/hostname")
-    ]
 
 
 def apart(selector: Object) -> Object:

@@ -15,10 +15,15 @@ class Pair:
 
 
 def hosts_needed(cluster: Cluster) -> list[str]:
-    """The host names that every certificate for clients must have: those of the Service and the
-    pods."""
-    meta = cluster.metadata
-    return [f"{meta.name}.{meta.namespace}.svc", pod_hosts(cluster)]
+    """The host names that every certificate for clients must have: those of the Services and
+    the pods."""
+    namespace = cluster.metadata.namespace
+    return [*(f"{name}.{namespace}.svc" for name in _services(cluster)), pod_hosts(cluster)]
+
+
+def _services(cluster: Cluster) -> list[str]:
+    name = cluster.metadata.name
+    return [name, names.gateway(name)] if cluster.spec.gateway else [name]
 
 
 def pod_hosts(cluster: Cluster) -> str:
@@ -33,8 +38,8 @@ def hosts(cluster: Cluster) -> list[str]:
     return [
         *hosts_needed(cluster),
         *also,
-        f"{meta.name}.{meta.namespace}",
-        meta.name,
+        *(f"{name}.{meta.namespace}" for name in _services(cluster)),
+        *_services(cluster),
         "localhost",
         "127.0.0.1",
         *cluster.spec.tls.hosts,
