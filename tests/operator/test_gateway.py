@@ -80,6 +80,7 @@ def test_a_gateway_is_deployed_reported_and_removed(
         kubernetes = operator.kubernetes
 
         async def reasons_with(ready: int) -> list[str]:
+            await operator.reconcile()  # Another port changes the Deployment.
             [found] = kubernetes.all("Deployment")
             counts = {"replicas": 2, "updatedReplicas": 2, "readyReplicas": ready}
             found["status"] = {**counts, "observedGeneration": found["metadata"]["generation"]}
