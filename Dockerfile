@@ -24,7 +24,7 @@ LABEL org.opencontainers.image.title="Context Store" \
       org.opencontainers.image.licenses="Apache-2.0"
 # Kubernetes checks the numeric user id (runAsNonRoot).
 RUN useradd --uid 10001 --user-group --no-create-home --home-dir /tmp --shell /usr/sbin/nologin contextstore \
- && install -d -o 10001 -g 10001 /var/lib/contextstore
+ && install -d -o 10001 -g 10001 /var/lib/contextstore /var/backups/contextstore
 COPY requirements/operator.lock /tmp/
 RUN pip install --no-cache-dir --require-hashes -r /tmp/operator.lock \
  && rm /tmp/operator.lock

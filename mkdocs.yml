@@ -59,6 +59,7 @@ nav:
       - Exports and erasures: api/privacy.md
       - Keys, usage and health: api/node.md
   - Operating it:
+      - One machine: operating/one-machine.md
       - Operations: operating/operations.md
       - Security: operating/security.md
       - Tenants and keys: operating/tenants.md

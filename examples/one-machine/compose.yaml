@@ -1,0 +1,73 @@
+# A node, a gateway and hourly backups, and with COMPOSE_PROFILES=archive also Postgres.
+# docs/operating/one-machine.md shows how to make the image and the file .env.
+name: contextstore
+
+x-ours: &ours
+  image: contextstore:0.1.0
+  pull_policy: never # Nothing is published yet, so this name could be anyone's.
+  restart: unless-stopped
+
+services:
+  node:
+    <<: *ours
+    command: [serve, --host=0.0.0.0, --data-dir=/var/lib/contextstore]
+    environment:
+      CONTEXTSTORE_API_KEYS: ${APP_KEY:?write the file .env},${ADMIN_KEY:?write the file .env}=read+write+admin
+      CONTEXTSTORE_ARCHIVE_POSTGRES: ${POSTGRES_PASSWORD:+postgresql://postgres:${POSTGRES_PASSWORD}@postgres:5432/postgres}
+    ports: ["127.0.0.1:4000:4000"]
+    volumes: ["data:/var/lib/contextstore"]
+    stop_grace_period: 30s
+    healthcheck:
+      test: [CMD, python3, -c, "import urllib.request as u; u.urlopen('http://localhost:4000/health/ready')"]
+      interval: 5s
+      start_period: 30m # A start replays the log, and may migrate the files.
+
+  gateway:
+    <<: *ours
+    command: [gateway, --host=0.0.0.0, "--url=http://node:4000", "--upstream=${UPSTREAM:?write the file .env}"]
+    environment:
+      UPSTREAM_API_KEY: ${UPSTREAM_API_KEY:-}
+    ports: ["127.0.0.1:4080:4080"]
+    extra_hosts: ["host.docker.internal:host-gateway"]
+    stop_grace_period: 130s # Running answers get two minutes.
+    depends_on: {node: {condition: service_healthy}}
+
+  backups:
+    <<: *ours
+    init: true
+    entrypoint: [sh, -c]
+    command:
+      - |
+        while :; do
+          contextstore backup create "$$DESTINATION" --quiet &&
+            contextstore backup prune "$$DESTINATION" --keep-last 24 --keep-for 7d &&
+            touch /tmp/backed-up || rm -f /tmp/backed-up
+          sleep 3600
+        done
+    environment:
+      CONTEXTSTORE_URL: http://node:4000
+      CONTEXTSTORE_API_KEY: ${ADMIN_KEY}
+      DESTINATION: ${BACKUP_DESTINATION:-/var/backups/contextstore}
+      # For a bucket. They come from .env, if it has them.
+      AWS_ACCESS_KEY_ID:
+      AWS_SECRET_ACCESS_KEY:
+      AWS_REGION:
+      AWS_ENDPOINT_URL:
+    volumes: ["backups:/var/backups/contextstore"]
+    healthcheck: # It is unhealthy if the last backup has failed.
+      test: [CMD, test, -f, /tmp/backed-up]
+      start_period: 1h
+    depends_on: {node: {condition: service_healthy}}
+
+  postgres:
+    profiles: [archive]
+    image: postgres:17
+    restart: unless-stopped
+    environment:
+      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-}
+    volumes: ["postgres:/var/lib/postgresql/data"]
+
+volumes:
+  data:
+  backups:
+  postgres:
