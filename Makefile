@@ -62,7 +62,7 @@ TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 test: $(VENV)/.tests ## Run the tests, in about three minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
-e2e: setup ## Test the operator on a local Kubernetes (hours; ARGS="-m core" runs only the part of CI)
+e2e: setup ## Test the operator on a local Kubernetes (hours; ARGS="-n 3 --dist loadfile" uses three at once, ARGS="-m core" runs only the part of CI)
 	cd e2e && ../$(BIN)/python -m pytest -c pytest.ini $(ARGS)
 
 lint: setup ## Check format, types, layers, locks, workflows and the Rust crate
@@ -109,8 +109,8 @@ lock: $(VENV)/.python ## Renew all lock files (ARGS=--upgrade for newer versions
 docs: setup ## Build the documentation into site/
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet
 
-dist: setup ## Build wheels, clients, chart and install.yaml into dist/ (IMAGE=REPOSITORY:TAG)
-	$(WITH) rust,node,helm $(BIN)/python tools/dist.py --image "$(IMAGE)" $(ARGS)
+dist: setup ## Build wheels, clients, chart, install.yaml, SBOM and checksums into dist/ (IMAGE=REPOSITORY:TAG)
+	$(WITH) rust,node,helm,syft $(BIN)/python tools/dist.py --image "$(IMAGE)" $(ARGS)
 
 image: ## Build the container image with Docker (IMAGE=REPOSITORY:TAG)
 	docker build --build-arg VERSION=$(VERSION) --tag "$(IMAGE)" .
@@ -189,7 +189,7 @@ $(VENV)/.tests: $(VENV)/.installed
 # For the image. setuptools would keep deleted modules in build/lib*.
 wheel: $(VENV)/.python
 	rm -rf build/wheel build/lib* clients/python/build windows/build
-	$(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./windows ./clients/python
+	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./windows ./clients/python
 
 chat-nextjs: $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build

@@ -1,4 +1,4 @@
-"""`make dist`: builds the files of a release, and their checksums.
+"""`make dist`: builds the files of a release, their SBOM and their checksums.
 
 It builds from a copy of the files that git does not ignore, so no earlier build gets into a
 package. The server's wheel is for the processor and the operating system of this machine.
@@ -17,7 +17,13 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 NAMESPACE = RELEASE = "contextstore"
 """Of the operator in install.yaml."""
-PARTS = ("server", "clients", "kubernetes")
+PARTS = ("server", "wheels", "kubernetes")
+LOCKS = {
+    "requirements/operator.lock": "requirements.txt",
+    "node/native/Cargo.lock": "Cargo.lock",
+    "console/package-lock.json": "package-lock.json",
+}
+"""What a release has or installs, each with the name under which syft reads it."""
 VERSIONED = (
     "pyproject.toml",
     "windows/pyproject.toml",
@@ -39,28 +45,32 @@ def main() -> None:
     image = re.fullmatch(r"([^@\s]+):([\w.-]+)", options.image)
     if image is None:
         parser.error("IMAGE needs a repository and a tag, such as registry.example/store:0.1.0")
-    check_versions(options.version)
+    version = check_versions(options.version)
     with tempfile.TemporaryDirectory() as folder:
         source, built = Path(folder, "source"), Path(folder, "built")
         copy_source(source)
         built.mkdir()
-        if options.only in (None, "server"):
+        if options.only in (None, "server", "wheels"):
             build_server(source, built)
-        if options.only in (None, "clients"):
-            build_clients(source, built)
+        if options.only in (None, "wheels"):
+            build_pure_wheels(source, built)
+            write_sbom(source, built, version)
+        if options.only is None:
+            build_typescript(source, built)
         if options.only in (None, "kubernetes"):
             build_chart(source / "helm/contextstore", built, image[1], image[2])
         deliver(built, options.output)
 
 
-def check_versions(wanted: str | None) -> None:
-    """Exit unless all packages have one version."""
+def check_versions(wanted: str | None) -> str:
+    """The version of all packages. Exits if they differ."""
     pattern = re.compile(r'^ *"?(?:version|appVersion|VERSION)"? ?[:=] "?([^"\s]+)', re.MULTILINE)
     for name in VERSIONED:
         for found in pattern.findall((ROOT / name).read_text("utf-8")):
             wanted = wanted or found
             if found != wanted:
                 sys.exit(f"{name} has the version {found}, but the release has {wanted}: change it")
+    return str(wanted)
 
 
 def copy_source(target: Path) -> None:
@@ -83,10 +93,29 @@ def build_server(source: Path, built: Path) -> None:
         wheel.unlink()
 
 
-def build_clients(source: Path, built: Path) -> None:
-    print("Building the library and the clients", flush=True)
+def build_pure_wheels(source: Path, built: Path) -> None:
+    print("Building the library and the Python client", flush=True)
     run(*BUILD, "--out-dir", built, source / "windows")
     run(*BUILD, "--out-dir", built, source / "clients/python")
+
+
+def write_sbom(source: Path, built: Path, version: str) -> None:
+    """In CycloneDX: our wheels, the locked packages of the image, the crates of the extension, and
+    the packages in the console."""
+    print("Writing the SBOM", flush=True)
+    (scanned := source.with_name("scanned")).mkdir()
+    for lock, name in LOCKS.items():
+        shutil.copy(source / lock, scanned / name)
+    for wheel in built.glob("*.whl"):
+        shutil.unpack_archive(wheel, scanned, "zip")
+    os.environ.update(SYFT_CHECK_FOR_APP_UPDATE="false", SYFT_FILE_METADATA_SELECTION="none")
+    about = "--source-name=contextstore", f"--source-version={version}"
+    output = built / f"contextstore-{version}.cdx.json"
+    run("syft", "scan", "dir:.", *about, f"--output=cyclonedx-json={output}", cwd=scanned)
+
+
+def build_typescript(source: Path, built: Path) -> None:
+    print("Building the TypeScript client", flush=True)
     typescript = source / "clients/typescript"
     run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=typescript)
     run("npm", "run", "build", cwd=typescript)

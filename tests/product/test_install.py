@@ -1,5 +1,6 @@
 """Both ways to install Context Store: from a clone, and from the files of `make dist`."""
 
+import json
 import os
 import re
 import shutil
@@ -17,6 +18,7 @@ from support.machine.quick_start import follow_quick_start
 from support.nodes.processes import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
+FIT = "from context_windows import fit; fit([{'role': 'user', 'content': 'Hi'}], model='gpt-5.2')"
 
 
 @pytest.mark.parametrize(
@@ -117,7 +119,28 @@ def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     for wheel in (library, client, server):
         with zipfile.ZipFile(wheel) as content:
             assert any(name.endswith("/licenses/LICENSE") for name in content.namelist())
+    subprocess.run(["sha256sum", "--check", "--strict", "SHA256SUMS"], cwd=tmp_path, check=True)
+    assert len((tmp_path / "SHA256SUMS").read_text().splitlines()) == len([*tmp_path.iterdir()]) - 1
+    (sbom,) = tmp_path.glob("*.cdx.json")
+    listed = {each["name"] for each in json.loads(sbom.read_text())["components"]}
+    assert {"contextstore-server", "context-windows", "aiohttp", "raft", "preact"} <= listed
+    for wheel, code in ((library, FIT), (client, "import contextstore; contextstore.Store()")):
+        python, uv = tmp_path / f"{wheel.stem}/bin/python", (sys.executable, "-m", "uv", "--quiet")
+        subprocess.run([*uv, "venv", "-p", sys.executable, python.parents[1]], check=True)
+        subprocess.run([*uv, "pip", "install", "-p", python, wheel], check=True)
+        subprocess.run([python, "-I", "-c", code], check=True)
+        shutil.rmtree(python.parents[1])
     follow_quick_start(tmp_path)
+
+
+def test_nothing_tells_users_to_install_our_packages_by_name() -> None:
+    """None is published, so each name on a registry is a stranger's."""
+    by_name = r"""(pip install|uv add|npm install|npm i)( [^ `&]+)* ['"]?context-?(store|windows)"""
+    pattern = by_name + r"""(-server|-client)?([] ['"`]|$)"""
+    found = subprocess.run(
+        ["git", "grep", "-nE", pattern], cwd=ROOT, capture_output=True, text=True
+    )
+    assert found.stdout == ""
 
 
 def test_a_release_needs_one_version_in_all_packages() -> None:

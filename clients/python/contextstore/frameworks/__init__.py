@@ -1,2 +1,2 @@
 """Context Store in the places where frameworks keep conversations. Each module needs its
-framework: `pip install contextstore-client[openai-agents]`."""
+framework: `pip install './clients/python[openai-agents]'`."""
