@@ -171,8 +171,8 @@ class WithTypeScript:
 
 
 @contextlib.contextmanager
-def with_store(url: str) -> Iterator[App]:
-    with contextstore.Store(url, timeout_s=TIMEOUT_S) as store:
+def with_store(url: str, **options: Any) -> Iterator[App]:
+    with contextstore.Store(url, timeout_s=TIMEOUT_S, **options) as store:
         yield WithStore(store)
 
 

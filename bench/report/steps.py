@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -73,7 +74,8 @@ SIZES = (
     Size("100k tokens", 100_000),
     # With the default ratio a turn would need 6,000 steps. This one compacts 13 times as often.
     Size("800k tokens", 800_000, target_ratio=0.95),
-    Size("1,000 chats of 100k tokens", 100_000, chats=1000, steps_max=500, memory_limit="512MiB"),
+    # They take turns, and are too many for the caches of the node and of the client.
+    Size("cold chats of 100k tokens", 100_000, chats=200, steps_max=200, memory_limit="256MiB"),
 )
 
 
@@ -94,8 +96,10 @@ class Way:
         return self.client is not None
 
 
+WITHOUT_CACHE = partial(with_store, window_cache_bytes=0)
 WAYS = (
     Way("python", "one node, Python", context_store, with_store),
+    Way("no-cache", "one node, Python without a cache", context_store, WITHOUT_CACHE),
     Way("asyncio", "one node, Python with asyncio", context_store, with_async_store),
     Way("typescript", "one node, TypeScript", context_store, with_typescript),
     Way("three-nodes", "three nodes, Python", three_nodes, with_store),
