@@ -78,7 +78,7 @@ def make_kube(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def postgres() -> PostgresPod:
-    """The server that README and the example name."""
+    """The server that the example names."""
     server = PostgresPod("default", local(NAME).postgres_image())
     server.start("secret")
     return server
@@ -102,21 +102,15 @@ def test_make_kube_uses_a_context_if_asked_and_keeps_its_cluster() -> None:
     assert DEMO.pods() == before
 
 
-def test_the_commands_of_readme_print_what_it_shows(postgres: PostgresPod) -> None:
-    section = (ROOT / "README.md").read_text().split("## On Kubernetes")[1].split("\n## ")[0]
-    start, commands, shown = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
-    assert start == "make kube\n. build/kube/contextstore/env\n"
+def test_the_commands_of_readme_give_a_ready_cluster_with_a_gateway() -> None:
+    script = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
+    start, commands = script.split("\n", 1)
+    assert start == "make kube && . build/kube/contextstore/env"
 
-    def without_ages(table: str) -> list[list[str]]:
-        return [line.split()[:-1] for line in table.splitlines()[-2:]]
+    shell(commands)
 
-    assert without_ages(shell(commands))[1][:3] == without_ages(shown)[1][:3]
-    # A shard whose leader is just moving does not count for a moment.
-    last = commands.splitlines()[-1]
-    until("README's table", lambda: without_ages(shell(last)) == without_ages(shown))
-    kubectl("wait", "--for=condition=Ready", "contextpolicy/support", "--timeout=60s")
-    check_archive("chats", postgres, "contextstore")
-    kubectl("delete", "contextpolicy/support", "contextcluster/chats")
+    assert get("deployment", "chats-gateway", "default")["status"]["readyReplicas"] == 2
+    kubectl("delete", "contextcluster/chats")
 
 
 def check_archive(cluster: str, postgres: PostgresPod, schema: str) -> None:

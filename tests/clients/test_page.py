@@ -65,13 +65,6 @@ def test_the_examples_of_the_client_run(
     assert roles == ["user", "assistant", "user", "assistant", "tool", "assistant"]
 
 
-def test_the_example_of_readme_runs(run: Callable[[str], str], store: Store) -> None:
-    (example,) = examples("README.md")
-    run(example.replace("chat-42", "readme"))
-    messages = store.context("readme").history("openai")
-    assert [message["content"] for message in messages] == ["Where is my order?", ANSWER]
-
-
 @pytest.mark.parametrize("example", examples("docs/clients/frameworks.md"))
 def test_an_agent_of_each_framework_answers(
     example: str, run: Callable[[str], str], provider: Provider

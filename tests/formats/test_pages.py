@@ -172,23 +172,17 @@ console.log(await reply("chat-42", question) === await reply("chat-42", question
 
 
 def test_the_examples_of_the_typescript_client_run(node: RunningNode, app: Path) -> None:
-    """Those with OpenAI's client, and that of README."""
+    """Those with OpenAI's client."""
     first, turn = (
         block_with(words, "docs/clients/typescript.md") for words in ("new OpenAI()", "chat.turn(")
     )
-    imports = re.findall(r"import .*", first)
-    readme = ["", *imports, "const openai = new OpenAI();", *blocks("README.md", "ts")]
-    programs = [first + turn + TURNS, "\n".join(readme).replace("chat-42", "readme")]
+    program = (first + turn + TURNS).replace('"http://127.0.0.1:4000"', "undefined")
+    write_module(file := app / "chat.mjs", program)
     with running() as provider:
-        for position, program in enumerate(programs):
-            file = app / f"{position}.mjs"
-            write_module(file, program.replace('"http://127.0.0.1:4000"', "undefined"))
-            result = run([NODE.arguments[0], str(file)], provider, CONTEXTSTORE_URL=node.url)
-            assert (result.returncode, provider.refused) == (0, []), result.stderr
-            assert result.stdout == ["true\n", ""][position]
+        result = run([NODE.arguments[0], str(file)], provider, CONTEXTSTORE_URL=node.url)
 
-    assert len(provider.answered) == 4
-    assert [len(history(node, chat)) for chat in ("chat-42", "readme")] == [6, 2]
+    assert (result.returncode, provider.refused, result.stdout) == (0, [], "true\n"), result.stderr
+    assert (len(provider.answered), len(history(node, "chat-42"))) == (3, 6)
 
 
 USE_CHAT = """

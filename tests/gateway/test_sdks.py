@@ -219,11 +219,9 @@ def test_the_compliance_tests_pass_and_each_event_fits_the_schema(
     COMPLIANCE.run(SDKS / "check_events.py", file)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/using/gateway.md"])
-def test_the_example_of_a_page_works(
-    gateway: Gateway, model: Model, keys: dict[str, str], page: str
-):
-    [example] = re.findall(r"```py\n(.*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)
+def test_the_example_of_the_page_works(gateway: Gateway, model: Model, keys: dict[str, str]):
+    page = (ROOT / "docs/using/gateway.md").read_text("utf-8")
+    [example] = re.findall(r"```py\n(.*?)```", page, re.DOTALL)
     code = example.replace("http://127.0.0.1:4080/v1", gateway.url).replace("none", keys["acme"])
     with installing():
         PYTHON_SDKS.install()

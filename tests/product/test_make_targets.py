@@ -47,7 +47,7 @@ def make(clone: Path, *words: str) -> str:
 def test_every_target_of_readme_has_a_test() -> None:
     named = re.findall(r"(?:^|`)make ([a-z]+)", (ROOT / "README.md").read_text("utf-8"), re.M)
     tested = [name.split("_")[2] for name in globals() if name.startswith("test_make_")]
-    assert set(named) == {"test", *tested}
+    assert {"run", "test"} <= set(named) <= {"test", *tested}
 
 
 @pytest.mark.slow

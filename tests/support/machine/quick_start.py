@@ -83,7 +83,8 @@ def example(language: str, page: str) -> str:
 
 
 def with_python(folder: Path, environment: dict[str, str]) -> None:
-    (folder / "chat.py").write_text(f"{example('python', 'README.md')}{SAY['python']}\n")
+    code = example("python", "docs/clients/python.md").replace('"http://127.0.0.1:4000"', "")
+    (folder / "chat.py").write_text(f"{code}{SAY['python']}\n")
     url = f"http://127.0.0.1:{free_port()}"
     environment["CONTEXTSTORE_URL"] = url
     environment["CONTEXTSTORE_PORT"] = url.rpartition(":")[2]
