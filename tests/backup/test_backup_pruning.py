@@ -380,7 +380,11 @@ async def test_a_destination_that_has_lost_its_manifests_is_not_taken_for_empty(
     await destination.delete(catalog.manifest_path(lost.id))
     before = await paths(destination)
 
-    for call in (find_backup(destination, None), prune(destination, LAST, node.clock())):
+    for call in (
+        find_backup(destination, None),
+        back_up(node.service, destination),
+        prune(destination, LAST, node.clock()),
+    ):
         with pytest.raises(BackupDamaged, match="_lost, but no manifest"):
             await call
     assert await paths(destination) == before

@@ -17,11 +17,11 @@ from context_node.cli.backup.creation import MSGPACK, NodeSource
 from context_node.cli.remote.progress import ProgressBar
 from context_node.jobs.backup.catalog import (
     check_backup,
+    checked_entries,
     clusters_text,
     find_backup,
     list_entries,
     newest_of_clusters,
-    survey,
 )
 from context_node.jobs.backup.destination import Destination, NoFolder, open_destination
 from context_node.jobs.backup.erasures import (
@@ -113,7 +113,7 @@ async def has_backup(url: str, client: AsyncStore) -> bool:
     if any(shard.backup for shard in (await _call(client, "GET")).shards):
         return True
     try:
-        entries = (await survey(open_destination(url, os.environ))).entries
+        entries = await checked_entries(open_destination(url, os.environ))
     except NoFolder:
         return False
     return any(entry.is_finished for entry in entries)

@@ -204,14 +204,20 @@ async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> l
     raise BackupFailed(f"The backups in {destination.url} keep changing; try again.")
 
 
+async def checked_entries(destination: Destination) -> list[Entry]:
+    """As `list_entries`, but raises `BackupDamaged` if all manifests are lost."""
+    entries = await list_entries(destination)
+    if any(entry.is_finished for entry in entries):
+        return entries
+    return (await survey(destination)).entries
+
+
 async def find_backup(destination: Destination, name: str | None) -> Manifest:
     """The newest finished backup with this name or id, or of all. `check_backup` reads its objects.
 
     Raises `BackupRefused` if there is none, or if it is damaged or of another version; an older
     backup is never chosen instead. Also raises `BackupFailed`."""
-    entries = await list_entries(destination)
-    if not any(entry.is_finished for entry in entries):
-        entries = (await survey(destination)).entries
+    entries = await checked_entries(destination)
     named = [entry for entry in entries if name in (None, entry.name, entry.id)]
     if not named:
         what = "no backup" if name is None else f"no backup {name}; see `contextstore backup list`"

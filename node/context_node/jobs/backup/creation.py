@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup import catalog
-from context_node.jobs.backup.catalog import Entry, absent_objects, list_entries, noted_damage
+from context_node.jobs.backup.catalog import Entry, absent_objects, noted_damage
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged, BackupError, BackupFailed, BackupRefused
 from context_node.jobs.backup.format import (
@@ -146,7 +146,8 @@ class Creation:
     async def run(self) -> Manifest:
         """Returns the manifest. Raises `NameTaken`, and other `BackupError`s; the next backup then
         continues this one."""
-        entries = await list_entries(self._destination)
+        # After a new manifest, a prune would remove the objects of lost ones.
+        entries = await catalog.checked_entries(self._destination)
         for entry in entries:
             if entry.is_finished and entry.name == self._manifest.name:
                 raise NameTaken(self._destination.url, entry.name, entry.manifest)

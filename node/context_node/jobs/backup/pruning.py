@@ -72,7 +72,7 @@ async def prune(
         if entry.manifest is None and entry.problem is not None:
             raise BackupRefused(
                 f"No objects were deleted, because backup {entry.name} may need any of them:"
-                f" {entry.problem} If it is lost, remove it with --name {entry.name}"
+                f" {entry.problem} If you can do without it, remove it with --name {entry.name}"
             )
     return Pruned(removed, kept, await _collect(destination, found, removed, kept))
 
