@@ -110,6 +110,12 @@ class Upstream:
         self._metrics.upstream_up.set(1)
         return self._models
 
+    @property
+    def hides_limits(self) -> bool:
+        """Whether the server has listed models, but the limit of none."""
+        limits = [listed_limit(self._models, model.get("id", "")) for model in self._models]
+        return bool(limits) and not any(limits)
+
     async def limit(self, model: str, api_key: str = "") -> int | None:
         """The tokens that a model takes with its answer, if the server has named them."""
         # The server may have started since, or show its models only to callers with a key.
@@ -269,6 +275,8 @@ class Upstream:
             yield
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             text = "The model's server is unreachable. Start it, or check the URL of --upstream."
+            if _find_proxy(self._url):
+                text += " The gateway calls it through a proxy, unless NO_PROXY names it."
             raise upstream_failed(text) from error
         except TimeoutError as error:
             text = "The model's server has stalled. Retry, or raise --upstream-timeout-s."

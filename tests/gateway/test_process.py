@@ -88,6 +88,12 @@ def test_answers_end_after_sigterm_and_those_that_take_too_long_fail(tmp_path: P
         never.set()
 
 
+@pytest.mark.parametrize("lists_limit", [False, True])
+def test_a_server_that_names_no_limit_is_pointed_out(lists_limit: bool) -> None:
+    with running_model(lists_limit=lists_limit) as model, running_gateway(None, model.url) as one:
+        assert ("--context-tokens" in "".join(one.running.errors)) != lists_limit
+
+
 def test_the_models_server_is_reached_through_the_proxy_of_the_environment() -> None:
     """A server of aiohttp takes the requests for a proxy as its own."""
     words = [*COMMAND, "gateway", "--port", "0", "--upstream", "http://model.invalid/v1"]
