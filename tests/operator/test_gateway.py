@@ -59,6 +59,13 @@ def test_all_pods_get_the_additions_of_the_pod_template() -> None:
     assert [len(pod["spec"]["initContainers"]) for pod in pods] == [2, 1, 1]
 
 
+def test_a_request_for_a_restart_restarts_the_gateways_too() -> None:
+    asked = cluster()
+    asked.metadata.annotations[names.RESTARTED_AT] = "now"
+
+    assert deployment(asked)["spec"]["template"] != deployment(cluster())["spec"]["template"]
+
+
 def test_the_number_of_pods_is_left_to_whoever_has_scaled_them() -> None:
     def owned_by(manager: str) -> Object:
         fields = {"manager": manager, "fieldsV1": {"f:spec": {"f:replicas": {}}}}

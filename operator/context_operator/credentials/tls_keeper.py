@@ -50,7 +50,7 @@ class TlsKeeper:
         crash: Callable[[str], Awaitable[None]],
     ) -> None:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
-        self._passed: tuple[Pair, str, datetime] | None = None
+        self._passed: tuple[object, datetime] | None = None
         """The last valid certificate of the user, its authority, and the time of the check."""
         self._peers_kept: tuple[str, datetime] | None = None
         """The uid of the cluster, and the time of the last `keep_for_peers`."""
@@ -113,14 +113,12 @@ class TlsKeeper:
             Pair(held.get("tls.crt", ""), held.get("tls.key", "")),
             held.get("ca.crt", ""),
         )
+        checked = pair, authority, tls.hosts_needed(cluster)
         try:
-            if (
-                self._passed is None
-                or self._passed[:2] != (pair, authority)
-                or now >= self._passed[2] + CHECK_AGAIN
-            ):
-                certificates.check(pair, authority, tls.hosts_needed(cluster), now)
-                self._passed = pair, authority, now
+            passed, at = self._passed or (None, now)
+            if passed != checked or now >= at + CHECK_AGAIN:
+                certificates.check(*checked, now)
+                self._passed = checked, now
         except BadCertificate as problem:
             self._passed = None
             stays = " The previous one stays in use." if shown is not None and is_in_use else ""

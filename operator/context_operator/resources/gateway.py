@@ -33,7 +33,9 @@ def deployment(
         "volumes": list(files.values()),
         "topologySpreadConstraints": pods.spread({"matchLabels": selector}),
     }
-    labels, scheme = names.labels(name) | selector, {names.SCHEME: "https" if is_tls else "http"}
+    labels, notes = names.labels(name) | selector, {names.SCHEME: "https" if is_tls else "http"}
+    if restarted_at := cluster.metadata.annotations.get(names.RESTARTED_AT):
+        notes[names.RESTARTED_AT] = restarted_at
     replicas = 0 if spec.hibernate else gateway.replicas
     if replicas is None and not _is_scaled_by_others(found):
         replicas = REPLICAS
@@ -45,7 +47,7 @@ def deployment(
             **({} if replicas is None else {"replicas": replicas}),
             "selector": {"matchLabels": selector},
             "template": pods.template(
-                cluster, container, own, labels, scheme, assigns_user=assigns_user
+                cluster, container, own, labels, notes, assigns_user=assigns_user
             ),
         },
     }
