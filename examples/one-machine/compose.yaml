@@ -14,6 +14,7 @@ services:
     environment:
       CONTEXTSTORE_API_KEYS: ${APP_KEY:?write the file .env},${ADMIN_KEY:?write the file .env}=read+write+admin
       CONTEXTSTORE_ARCHIVE_POSTGRES: ${POSTGRES_PASSWORD:+postgresql://postgres:${POSTGRES_PASSWORD}@postgres:5432/postgres}
+      CONTEXTSTORE_ARCHIVE_SCHEMA: ${ARCHIVE_SCHEMA:-contextstore}
     ports: ["127.0.0.1:4000:4000"]
     volumes: ["data:/var/lib/contextstore"]
     stop_grace_period: 30s
@@ -27,9 +28,12 @@ services:
     command: [gateway, --host=0.0.0.0, "--url=http://node:4000", "--upstream=${UPSTREAM:?write the file .env}"]
     environment:
       UPSTREAM_API_KEY: ${UPSTREAM_API_KEY:-}
+      CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS: ${CONTEXT_TOKENS:-}
     ports: ["127.0.0.1:4080:4080"]
     extra_hosts: ["host.docker.internal:host-gateway"]
     stop_grace_period: 130s # Running answers get two minutes.
+    healthcheck: # It is unhealthy if it does not reach the model or the node.
+      test: [CMD, python3, -c, "import urllib.request as u; u.urlopen('http://localhost:4080/health/dependencies')"]
     depends_on: {node: {condition: service_healthy}}
 
   backups:
@@ -39,10 +43,11 @@ services:
     command:
       - |
         while :; do
-          contextstore backup create "$$DESTINATION" --quiet &&
-            contextstore backup prune "$$DESTINATION" --keep-last 24 --keep-for 7d &&
-            touch /tmp/backed-up || rm -f /tmp/backed-up
-          sleep 3600
+          if contextstore backup create "$$DESTINATION" --quiet &&
+            contextstore backup prune "$$DESTINATION" --keep-last 24 --keep-for 7d
+          then rm -f /tmp/failed; sleep 3600
+          else touch /tmp/failed; sleep 300
+          fi
         done
     environment:
       CONTEXTSTORE_URL: http://node:4000
@@ -55,8 +60,8 @@ services:
       AWS_ENDPOINT_URL:
     volumes: ["backups:/var/backups/contextstore"]
     healthcheck: # It is unhealthy if the last backup has failed.
-      test: [CMD, test, -f, /tmp/backed-up]
-      start_period: 1h
+      test: [CMD, test, "!", -f, /tmp/failed]
+      retries: 1
     depends_on: {node: {condition: service_healthy}}
 
   postgres:

@@ -118,7 +118,9 @@ def test_the_services_of_the_compose_file_serve_back_up_and_restore(
         service: dict[str, Any] = services[name]
         assert service["image"] == f"contextstore:{__version__}"
         words = [*(service["entrypoint"] or ["contextstore"]), *(command or service["command"])]
-        variables = {name: value for name, value in service["environment"].items() if value}
+        variables = {
+            name: value for name, value in service["environment"].items() if value is not None
+        }
         return machine.start([word.replace("$$", "$") for word in words], variables)
 
     def is_healthy(name: str) -> bool:
@@ -140,9 +142,13 @@ def test_the_services_of_the_compose_file_serve_back_up_and_restore(
     assert ("postgres" in services) == has_archive
     key = settings.read_text().split()[0].removeprefix("APP_KEY=")
 
+    start("backups")
+    wait_until(lambda: not is_healthy("backups"), "a backup without a node to fail", 60)
     node = start("node")
-    assert is_healthy("node") and not is_healthy("backups")
-    messages = machine.chat(start("gateway"), key)
+    assert is_healthy("node")
+    messages = machine.chat(gateway := start("gateway"), key)
+    machine.replaced["http://localhost:4080"] = announced_url(gateway).removesuffix("/v1")
+    assert is_healthy("gateway")
     before = call(messages, key=key)
     start("backups")
     wait_until(lambda: is_healthy("backups"), "a backup", 60)
