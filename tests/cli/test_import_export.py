@@ -496,4 +496,4 @@ def test_a_dry_run_needs_no_node_and_reports_what_would_fail() -> None:
     assert explained.returncode == 0, explained.stderr
     assert explained.stdout == b"Would import 2 contexts with 3 messages.\n"
     assert b"Roles 'Support' read as assistant: 1\n" in explained.stderr
-    assert b"Fields 'ip' kept as metadata: 1\n" in explained.stderr
+    assert b"Fields 'ip' kept as message metadata: 1\n" in explained.stderr

@@ -98,7 +98,7 @@ def test_a_table_comes_in_and_goes_out_equal_with_its_times(
     assert done.returncode == 0, done.stderr
     count = sum(len(chat["messages"]) for chat in CHATS)
     assert f"Imported {len(CHATS)} contexts: {count:,} messages appended" in done.stdout
-    assert f"Fields 'ip' kept as metadata: {count:,}" in done.stderr
+    assert f"Fields 'ip' kept as message metadata: {count:,}" in done.stderr
     lines = run_command("export", *selector, "--url", node.url).stdout.splitlines()
     exported = {line["id"]: line["messages"] for line in map(json.loads, lines)}
     for chat in CHATS:

@@ -42,7 +42,7 @@ def test_each_decision_about_a_row_is_listed() -> None:
         "Fields 'created_at' read as the time",
         "Times without a zone, read as UTC",
         "Roles 'bot' read as assistant",
-        "Fields 'ip' kept as metadata",
+        "Fields 'ip' kept as message metadata",
     }
     assert list(found.left_out) == ["fields 'embedding' that are too large for metadata"]
 

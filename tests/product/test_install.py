@@ -136,7 +136,7 @@ def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
 def test_nothing_tells_users_to_install_our_packages_by_name() -> None:
     """None is published, so each name on a registry is a stranger's."""
     by_name = r"""(pip install|uv add|npm install|npm i)( [^ `&]+)* ['"]?context-?(store|windows)"""
-    pattern = by_name + r"""(-server|-client)?([] ['"`]|$)"""
+    pattern = by_name + r"""(-server|-client)?([] ['"`]|$)|contextstore-server\[[ot]"""
     found = subprocess.run(
         ["git", "grep", "-nE", pattern], cwd=ROOT, capture_output=True, text=True
     )

@@ -182,7 +182,7 @@ class RowReader:
             members["metadata"] = dict(members.get("metadata") or {})
             self.left_out += keep_in_metadata(others, members)
             kept = others.keys() & members["metadata"].keys()
-            self.notes.update(f"Fields {name!r} kept as metadata" for name in sorted(kept))
+            self.notes.update(f"Fields {name!r} kept as message metadata" for name in sorted(kept))
         return message
 
 

@@ -38,7 +38,7 @@ def create_tracer(node_name: str, version: str) -> "Tracer | None":
     except ImportError as error:
         raise TracingError(
             "OTEL_* variables ask for traces, but OpenTelemetry is not installed. Install"
-            f" contextstore-server[tracing]. {TURN_OFF}"
+            f" opentelemetry-sdk and opentelemetry-exporter-otlp-proto-http. {TURN_OFF}"
         ) from error
     defaults = {
         "service.name": "contextstore",
