@@ -39,7 +39,7 @@ web.run_app(app, port=8000)
 """It answers with the number of messages that it got."""
 IN_BACKGROUND = """
 import subprocess, sys
-output = dict.fromkeys(("stdout", "stderr"), open("/tmp/output", "a"))
+output = dict.fromkeys(("stdout", "stderr"), open(OUTPUT, "a"))
 words = [sys.executable, "-uc", CODE]
 subprocess.Popen(words, stdin=subprocess.DEVNULL, start_new_session=True, **output)
 """
@@ -87,8 +87,8 @@ class Fronted:
     def chat(self) -> str:
         return self.app.run(self.client() + CHAT)
 
-    def start(self, code: str) -> None:
-        self.app.run(f"CODE = {code!r}{IN_BACKGROUND}")
+    def start(self, code: str, output: str = "/dev/null") -> None:
+        self.app.run(f"CODE, OUTPUT = {code!r}, {output!r}{IN_BACKGROUND}")
 
     def pods(self) -> list[dict[str, Any]]:
         labels = (
@@ -193,7 +193,7 @@ def test_an_answer_that_outlasts_its_pod_ends_with_response_failed(fronted: Fron
     def output() -> str:
         return fronted.app.run("print(open('/tmp/output').read())")
 
-    fronted.start(fronted.client() + ENDLESS)
+    fronted.start(fronted.client() + ENDLESS, "/tmp/output")
     until("the answer streams", lambda: "output_text.delta" in output())
 
     names = [pod["metadata"]["name"] for pod in fronted.pods()]
