@@ -24,9 +24,9 @@ STRATEGIES = ("last_n", "agent", "semantic")
 SWITCH_INTERVAL_S = 0.0005
 """Maximum time that a thread holds the interpreter while the event loop waits. A small request
 waits so long at each of its system calls."""
-COLLECTED_AFTER = 30_000
-"""New objects between two garbage collections: more than a long history has. Admission collects by
-bytes."""
+COLLECTED_AFTER = 500_000
+"""New objects between two garbage collections: more than the largest request makes, because a
+collection stalls all callers. Admission collects by bytes."""
 READ_BUFFER_BYTES = 32 << 10
 """Of a body that waits for room, aiohttp reads twice as much, and the rest of its last piece."""
 IDLE_S = 620.0
