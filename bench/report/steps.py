@@ -75,7 +75,7 @@ SIZES = (
     # With the default ratio a turn would need 6,000 steps. This one compacts 13 times as often.
     Size("800k tokens", 800_000, target_ratio=0.95),
     # They take turns, and are too many for the caches of the node and of the client.
-    Size("cold chats of 100k tokens", 100_000, chats=200, steps_max=200, memory_limit="256MiB"),
+    Size("cold chats of 100k tokens", 100_000, chats=500, steps_max=100, memory_limit="256MiB"),
 )
 
 
