@@ -256,7 +256,8 @@ async def test_leftovers_stay_until_a_later_backup_is_complete_or_a_day_has_pass
     last = await back_up(node.service, destination, name="b", is_full=True)
     await prune(destination, Retention(), node.clock())
     own = {one.path for one in last.objects()}
-    assert await paths(destination, "") == {"latest", "known", catalog.manifest_path(last.id), *own}
+    notes = {"latest", "known", "abandoned"}
+    assert await paths(destination, "") == {*notes, catalog.manifest_path(last.id), *own}
 
 
 async def test_prune_removes_partial_files_from_a_folder_and_no_foreign_ones(

@@ -109,7 +109,7 @@ def test_the_extra_is_needed_only_if_traces_are_configured(monkeypatch: pytest.M
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
     assert create_tracer("n1", "1.0.0") is None
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:4318/v1/traces")
-    with pytest.raises(TracingError, match=r"Install contextstore-server\[tracing\]"):
+    with pytest.raises(TracingError, match="Install opentelemetry-sdk"):
         create_tracer("n1", "1.0.0")
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
     assert create_tracer("n1", "1.0.0") is None
