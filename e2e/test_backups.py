@@ -6,7 +6,7 @@ import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -233,18 +233,25 @@ def test_a_successor_prunes_old_backups_and_lost_manifests_are_an_error(
         return minio.objects(f"{namespace}/manifests")
 
     minio.admit(namespace)
-    backup = {"destination": minio.destination(namespace), "retention": {"keepFor": "1s"}}
+    backup = {"destination": minio.destination(namespace), "retention": {"keepFor": "1min"}}
     spec = {"replicas": 1, "backup": backup, "bootstrap": {"fromBackup": {"optional": True}}}
-    for name in ("old", "new"):
-        cluster = another(name, namespace, **spec)
-        cluster.wait_ready(1)
-        if name == "old":
-            contents(cluster, "fill", "2")
-        request_backup(cluster, name)
-        newest = ended(cluster, name)["backupName"]
-        cluster.delete()
+    old = another("old", namespace, **spec)
+    old.wait_ready(1)
+    contents(old, "fill", "2")
+    request_backup(old, "old")
+    ended(old, "old")
+    expired_at = datetime.now(UTC) + timedelta(minutes=1)
+    old.delete()
+    new = another("new", namespace, **spec)
+    restored(new, 1)
+    until("the old backup has expired", lambda: datetime.now(UTC) > expired_at)
+
+    request_backup(new, "new")
+    newest = ended(new, "new")["backupName"]
+
     assert len(stored()) == 1 and newest in stored()[0]
 
+    new.delete()
     minio.remove(f"{namespace}/manifests")
     stalled(another("third", namespace, **spec), "but no manifest")
 
