@@ -100,7 +100,8 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
     run(*uv, "venv", "-p", tool("programs").install(program) / "python", "venv")
     run(*install, "--no-binary=context-windows", "./windows", "pytest")
     shutil.rmtree(tmp_path / "windows")
-    run(python, "-m", "pytest", "-q", "-W", "error", "tests/library")
+    of_extra = "--ignore=tests/library/test_replay.py"  # `make demo` installs that extra.
+    run(python, "-m", "pytest", "-q", "-W", "error", of_extra, "tests/library")
     sdks = r"(?m)^(?:openai|anthropic|google-genai|langchain-core)==\S+"
     run(*install, *re.findall(sdks, (ROOT / PYTHON_SDKS.lock).read_text()))
     run(python, "tests/library/real_sdks.py", ROOT / "docs/using/library.md")
