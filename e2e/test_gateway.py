@@ -153,9 +153,17 @@ def test_the_gateway_has_the_tls_the_template_and_the_protection_of_the_nodes(
 
 def test_a_gateway_can_be_autoscaled_and_counts_in_ready(fronted: Fronted) -> None:
     cluster = fronted.cluster
+
+    def replicas_after_a_change(tokens: int) -> int:
+        cluster.apply(gateway={**cluster.spec["gateway"], "contextTokens": tokens})
+        option = f"--context-tokens={tokens}"
+        until("the operator applies it", lambda: option in str(fronted.deployment()["spec"]))
+        return int(fronted.deployment()["spec"]["replicas"])
+
     kubectl("-n", NAMESPACE, "scale", "deployment", fronted.name, "--replicas=0")
     assert cluster.wait_condition("Ready", "False")["reason"] == "GatewayDown"
     assert condition(cluster.get(), KIND)["status"] == "False"
+    assert replicas_after_a_change(2048) == 0
     kubectl("-n", NAMESPACE, "scale", "deployment", fronted.name, "--replicas=1")
     cluster.wait_ready(1)
 
@@ -168,10 +176,8 @@ def test_a_gateway_can_be_autoscaled_and_counts_in_ready(fronted: Fronted) -> No
         until("three pods", lambda: fronted.deployment()["status"].get("readyReplicas") == 3)
     finally:
         kubectl("-n", NAMESPACE, "delete", "hpa", fronted.name)
-    # The operator applies the Deployment again.
-    cluster.apply(gateway={**cluster.spec["gateway"], "contextTokens": 4096})
+    assert replicas_after_a_change(4096) == 3
     cluster.wait_ready(1)
-    assert fronted.deployment()["spec"]["replicas"] == 3
 
 
 def test_the_gateway_follows_a_new_authority(fronted: Fronted) -> None:

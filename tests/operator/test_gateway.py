@@ -67,14 +67,15 @@ def test_a_request_for_a_restart_restarts_the_gateways_too() -> None:
 
 
 def test_the_number_of_pods_is_left_to_whoever_has_scaled_them() -> None:
-    def owned_by(manager: str) -> Object:
-        fields = {"manager": manager, "fieldsV1": {"f:spec": {"f:replicas": {}}}}
-        return {"metadata": {"managedFields": [fields]}}
+    def owned_by(*managers: str) -> Object:
+        fields = {"fieldsV1": {"f:spec": {"f:replicas": {}}}}
+        return {"metadata": {"managedFields": [{"manager": one, **fields} for one in managers]}}
 
     scaled, fixed = owned_by("kube-controller-manager"), {**GATEWAY, "replicas": 5}
 
     assert deployment(cluster(), owned_by(names.MANAGER))["spec"]["replicas"] == 2
     assert "replicas" not in deployment(cluster(), scaled)["spec"]
+    assert "replicas" not in deployment(cluster(), owned_by())["spec"], "as after scaling to 0"
     assert deployment(cluster(gateway=fixed), scaled)["spec"]["replicas"] == 5
     assert deployment(cluster(hibernate=True), scaled)["spec"]["replicas"] == 0
 

@@ -65,13 +65,19 @@ def service(cluster: Cluster) -> Object:
 
 
 def _is_scaled_by_others(found: Object | None) -> bool:
-    """Whether an autoscaler or `kubectl scale` owns the number of pods
-    (https://kubernetes.io/docs/reference/using-api/server-side-apply/#transferring-ownership)."""
-    owners = [] if found is None else found["metadata"].get("managedFields") or []
-    return any(
-        one["manager"] != names.MANAGER and "f:replicas" in one["fieldsV1"].get("f:spec", {})
-        for one in owners
-    )
+    """Whether an autoscaler or `kubectl scale` has taken the number of pods from the operator
+    (https://kubernetes.io/docs/reference/using-api/server-side-apply/#transferring-ownership).
+
+    After scaling to 0 the field has no owner, and scaling up gives it none (Kubernetes 1.35).
+    """
+    if found is None:
+        return False
+    owners = {
+        one["manager"]
+        for one in found["metadata"].get("managedFields") or []
+        if "f:replicas" in one["fieldsV1"].get("f:spec", {})
+    }
+    return owners != {names.MANAGER}
 
 
 def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bool) -> list[str]:
