@@ -1,7 +1,6 @@
 """The parts of a running gateway, which its requests share."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -14,13 +13,6 @@ from context_gateway.metrics import Metrics
 from context_gateway.settings import Settings
 from context_gateway.store_check import StoreCheck
 from context_gateway.upstream import Upstream
-
-logger = logging.getLogger(__name__)
-
-NO_LIMIT = (
-    "The model's server names no limit, so it gets whole chats until it refuses one. Ollama never"
-    " refuses: set --context-tokens or CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS to its context length."
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +42,6 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
         upstream = Upstream(settings, metrics)
         stack.push_async_callback(upstream.close)
         await upstream.check()
-        if upstream.hides_limits and settings.context_tokens is None:
-            logger.warning(NO_LIMIT)
         stack.push_async_callback(_end, asyncio.create_task(upstream.keep_checking()))
         limits = Limits(upstream, settings.context_tokens)
         yield Services(settings, tenants, store_check, upstream, limits, fitter, recorder, metrics)

@@ -30,6 +30,11 @@ PIECE_BYTES = 8 << 10
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
 """No more is read of an error, and of the list of models."""
 
+NO_LIMIT = (
+    "The model's server names no limit, so it gets whole chats until it refuses one. Ollama never"
+    " refuses: set --context-tokens or CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS to its context length."
+)
+
 _HOP_HEADERS = frozenset(
     {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host"}
     | {"content-length", "content-encoding", "accept-encoding", "date", "server"}
@@ -56,6 +61,7 @@ class Upstream:
         self._metrics = metrics
         self._models: list[Json] = []
         self._passes_keys = settings.passes_keys
+        self._warns_of_no_limit = settings.context_tokens is None
         self._listed_s = -CHECK_S
         """When the server last gave its models."""
         self._refused_limits: dict[tuple[str, str], tuple[int, float]] = {}
@@ -108,13 +114,15 @@ class Upstream:
             raise
         self.problem, self._listed_s = None, time.monotonic()
         self._metrics.upstream_up.set(1)
+        self._warn_of_no_limit()
         return self._models
 
-    @property
-    def hides_limits(self) -> bool:
-        """Whether the server has listed models, but the limit of none."""
-        limits = [listed_limit(self._models, model.get("id", "")) for model in self._models]
-        return bool(limits) and not any(limits)
+    def _warn_of_no_limit(self) -> None:
+        """Once, when the server lists models but the limit of none. It may start after us."""
+        limits = (listed_limit(self._models, model.get("id", "")) for model in self._models)
+        if self._warns_of_no_limit and self._models and not any(limits):
+            self._warns_of_no_limit = False
+            logger.warning(NO_LIMIT)
 
     async def limit(self, model: str, api_key: str = "") -> int | None:
         """The tokens that a model takes with its answer, if the server has named them."""

@@ -94,6 +94,15 @@ def test_a_server_that_names_no_limit_is_pointed_out(lists_limit: bool) -> None:
         assert ("--context-tokens" in "".join(one.running.errors)) != lists_limit
 
 
+def test_a_server_that_stops_naming_a_limit_is_pointed_out_once() -> None:
+    """Like one that starts after the gateway, it gives no cause for a warning at first."""
+    with running_model() as model, running_gateway(None, model.url) as one:
+        model.lists_limit, log = False, one.running.errors
+        assert [one.http.get("/models").status_code for _ in range(2)] == [200, 200]
+        wait_until(lambda: "--context-tokens" in "".join(log), "the gateway warns")
+    assert "".join(log).count("--context-tokens") == 1
+
+
 def test_the_models_server_is_reached_through_the_proxy_of_the_environment() -> None:
     """A server of aiohttp takes the requests for a proxy as its own."""
     words = [*COMMAND, "gateway", "--port", "0", "--upstream", "http://model.invalid/v1"]
