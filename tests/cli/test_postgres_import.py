@@ -42,7 +42,7 @@ psql "$DATABASE_URL" -Xc "\\copy (SELECT * FROM messages ORDER BY id) TO rows.cs
 
 TABLES = """
 CREATE TABLE messages (id bigint PRIMARY KEY, chat_id text, role text, content text,
-    tool_calls jsonb, tool_call_id text, name text, ip inet, created_at timestamptz);
+    tool_calls jsonb, tool_call_id text, name text, ip inet, created_at timestamptz, user_id int);
 INSERT INTO messages SELECT * FROM jsonb_populate_recordset(NULL::messages, $rows$%s$rows$);
 CREATE TABLE chats AS SELECT DISTINCT chat_id AS id, 42 AS user_id FROM messages;
 """
@@ -50,6 +50,10 @@ CREATE TABLE chats AS SELECT DISTINCT chat_id AS id, 42 AS user_id FROM messages
 
 def time_of(position: int) -> datetime:
     return datetime(2024, 3, 31, 0, 59, tzinfo=UTC) + position * timedelta(seconds=7.001)
+
+
+def user_of(message: dict[str, Any]) -> int:
+    return 42 if message["role"] == "user" else 1
 
 
 @pytest.fixture(scope="module")
@@ -61,6 +65,7 @@ def database() -> Iterator[str]:
             if message:
                 row = {**message, "id": len(rows), "chat_id": chat["id"], "ip": IP}
                 role = message["role"].replace("assistant", "bot")
+                row["user_id"] = user_of(message)
                 rows.append({**row, "role": role, "created_at": time_of(position).isoformat()})
     with postgres_server("fsync=off", "timezone=CET-1CEST,M3.5.0,M10.5.0/3") as server:
         psql = [programs() / "psql", server.dsn, "-Xq", "-v", "ON_ERROR_STOP=1"]
@@ -75,15 +80,15 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
 
 
 @pytest.mark.parametrize(
-    ("commands", "selector"),
+    "commands",
     [
-        pytest.param(ROWS_COMMANDS, [], id="rows"),
-        pytest.param(CHATS_COMMANDS, ["--where", "user_id=42"], id="chats", marks=pytest.mark.slow),
-        pytest.param(CSV_COMMANDS, [], id="csv", marks=pytest.mark.slow),
+        pytest.param(ROWS_COMMANDS, id="rows"),
+        pytest.param(CHATS_COMMANDS, id="chats", marks=pytest.mark.slow),
+        pytest.param(CSV_COMMANDS, id="csv", marks=pytest.mark.slow),
     ],
 )
 def test_a_table_comes_in_and_goes_out_equal_with_its_times(
-    commands: str, selector: list[str], database: str, node: RunningNode, tmp_path: Path
+    commands: str, database: str, node: RunningNode, tmp_path: Path
 ) -> None:
     path = f"{programs()}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
@@ -99,16 +104,26 @@ def test_a_table_comes_in_and_goes_out_equal_with_its_times(
     count = sum(len(chat["messages"]) for chat in CHATS)
     assert f"Imported {len(CHATS)} contexts: {count:,} messages appended" in done.stdout
     assert f"Fields 'ip' kept as message metadata: {count:,}" in done.stderr
-    lines = run_command("export", *selector, "--url", node.url).stdout.splitlines()
+    lines = run_command("export", "--where", "user_id=42", "--url", node.url).stdout.splitlines()
     exported = {line["id"]: line["messages"] for line in map(json.loads, lines)}
     for chat in CHATS:
         pairs = zip(exported[chat["id"]], chat["messages"], strict=True)
         for position, (stored, given) in enumerate(pairs):
             assert in_openai_format(stored) == without_blanks(given)
             assert datetime.fromisoformat(stored["inserted_at"]) == time_of(position)
+            assert int(stored["metadata"].pop("user_id")) == user_of(given)
             assert stored["metadata"] == {"ip": IP}
         window = send(f"{node.url}/v1/contexts/{chat['id']}/context?format=openai")
         assert window["messages"] and IP not in json.dumps(window)
+
+
+def test_a_second_import_keeps_the_metadata_that_an_app_has_added(node: RunningNode) -> None:
+    rows = b"chat_id,user_id,role,content\na,42,user,Hi\n"
+    command, url = ["import", "-", "--url", node.url], f"{node.url}/v1/contexts/a"
+    assert run_command(*command, stdin=rows).returncode == 0
+    send(f"{url}/metadata", "PATCH", {"metadata": {"title": "Pets"}})
+    assert run_command(*command, stdin=rows + b"a,,assistant,Hello\n").returncode == 0
+    assert send(url)["metadata"] == {"user_id": "42", "title": "Pets"}
 
 
 def in_openai_format(stored: dict[str, Any]) -> dict[str, Any]:

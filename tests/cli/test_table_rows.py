@@ -124,6 +124,17 @@ def test_an_unknown_role_or_time_is_refused(row: dict[str, Any], said: str) -> N
     assert said in parse_entry("", json.dumps({"messages": [row]}).encode()).problem
 
 
+def test_the_one_user_of_the_rows_becomes_metadata_of_their_chat() -> None:
+    asked, answered = {**HI, "userId": 42}, {**HI, "role": "bot", "userId": 1}
+    found = chat(asked, answered, HI, asked)
+    assert found.config == {"default_metadata": {"userId": 42}}
+    assert found.notes["Conversations with 'userId' in their metadata, for --where"] == 1
+    assert chat(asked, owner_id=7).config == {"metadata": {"owner_id": 7}}
+    group = chat(asked, {**HI, "userId": 43}, asked)
+    assert group.config == {}
+    assert group.notes["Conversations with more than one 'userId', which --where won't find"] == 1
+
+
 def test_an_exported_message_keeps_a_role_of_its_app() -> None:
     message = {"role": "bot", "parts": [{"type": "text", "text": "Hi"}], "inserted_at": NOON}
     assert chat({**message, "seq": 1}).messages == [message]

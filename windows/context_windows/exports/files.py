@@ -427,6 +427,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
     left_out = keep_in_metadata(others, config) + reader.left_out
+    if user := reader.user(others):
+        config["default_metadata"] = user  # A later import keeps what an app has added since.
     return Conversation(
         context_id,
         messages,

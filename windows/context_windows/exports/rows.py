@@ -24,6 +24,7 @@ from context_windows.preparation.new_messages import MessageBody
 
 # The names of columns, the best first. Case and underscores do not count, so `chatId` is `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
+USER_IDS = ("user_id", "owner_id", "customer_id")
 TIMES = (
     *("inserted_at", "created_at", "sent_at", "timestamp", "created", "created_on"),
     *("create_time", "datetime", "time", "date", "ts"),
@@ -62,6 +63,8 @@ class RowReader:
         """How messages were interpreted, counted by a plural noun."""
         self.left_out: Counter[str] = Counter()
         self._roles = {**ROLES, **roles}
+        self._users: list[dict[str, Any]] = []
+        """The different values of a column such as `user_id` in the rows of the role `user`."""
 
     def read(self, rows: list[dict[str, Any]], chat: Mapping[str, Any]) -> list[dict[str, Any]]:
         """The messages for an append. One without a time has that of the message before it, or of
@@ -90,6 +93,18 @@ class RowReader:
             self.notes["Conversations whose times go backwards, kept in the file's order"] += 1
         return messages
 
+    def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:
+        """The field for the metadata of a `chat` that names no user, if its rows name just one.
+        Lists and erasures find a user's chats only by the metadata of their contexts."""
+        if column(chat, USER_IDS) or not self._users:
+            return {}
+        (name,) = self._users[0]
+        if len(self._users) > 1:
+            self.notes[f"Conversations with more than one {name!r}, which --where won't find"] += 1
+            return {}
+        self.notes[f"Conversations with {name!r} in their metadata, for --where"] += 1
+        return self._users[0]
+
     def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Messages of ShareGPT as rows for `read`. Its speakers may be the people of a story."""
         roles = [self._roles.get(str(row.get("from")).lower()) for row in rows]
@@ -113,6 +128,8 @@ class RowReader:
             row, others = _without_nulls(whole), row
             time = time or self._take_time(row)
         self._take_role(row)
+        if row.get("role", "user") == "user":  # An answer may have the id of a bot.
+            self._note_user(given)
         if "role" in row:
             if "parts" not in row:
                 self._rename(row, column(row, TEXTS), "content")
@@ -124,6 +141,11 @@ class RowReader:
         if type(row.get("id")) is int:
             row["id"] = str(row["id"])
         return self._with_metadata(row, others) | time
+
+    def _note_user(self, row: dict[str, Any]) -> None:
+        name = column(row, USER_IDS)
+        if name and len(self._users) < 2 and {name: row[name]} not in self._users:
+            self._users.append({name: row[name]})
 
     def _take_time(self, row: dict[str, Any]) -> dict[str, str]:
         if not (name := column(row, TIMES)):
