@@ -252,6 +252,8 @@ def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
         fit([HELLO, {**HELLO, "ip": "192.0.2.1"}], model=MODEL)
     with pytest.warns(FitWarning, match=r"messages\[1\] has the role 'ai'"):
         fit([HELLO, {"role": "ai", "content": "Hi"}], model=MODEL)
+    with pytest.warns(FitWarning, match=r"messages\[1\] has a token_count of 0"):
+        fit([{**HELLO, "token_count": None}, {**HELLO, "token_count": 0}], model=MODEL)
     with pytest.raises(InvalidRequest, match="is bytes; decode it"):
         fit([{**HELLO, "content": b"Hello"}], model=MODEL)
     with pytest.raises(InvalidRequest, match="is of type tuple"):

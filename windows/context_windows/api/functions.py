@@ -14,7 +14,7 @@ from context_windows.api.windows import fitted_window
 
 class FitWarning(UserWarning):
     """A window is above its budget, the budget is in doubt, or a message has an unknown field or
-    role."""
+    role, or a `token_count` of 0."""
 
 
 def fit(

@@ -15,9 +15,9 @@ _ROLES = (*ROLES, "function", "model", None)
 
 
 def row_warnings(messages: Sequence[Any]) -> Iterator[str]:
-    """One for the first unknown field, and one for the first unknown role. Raises `InvalidRequest`
-    for bytes in place of a text, which JSON would turn into base64."""
-    has_field = has_role = False
+    """One each for the first unknown field, unknown role, and text that is counted as 0. Raises
+    `InvalidRequest` for bytes in place of a text, which JSON would turn into base64."""
+    has_field = has_role = has_zero = False
     for at, row in enumerate(messages):
         if not isinstance(row, dict) or "role" not in row:
             continue
@@ -29,6 +29,12 @@ def row_warnings(messages: Sequence[Any]) -> Iterator[str]:
             yield (
                 f"messages[{at}] has the role {row['role']!r}, so it is sent as a user's message."
                 " The roles are user, assistant, system, developer and tool."
+            )
+        if not has_zero and row.get("token_count") == 0 and row.get("content"):
+            has_zero = True
+            yield (
+                f"messages[{at}] has a token_count of 0, which replaces our count, so the window"
+                " may be too large. Leave that column out, or give None."
             )
         if not (has_field or _FIELDS.issuperset(row)):
             names = [str(name) for name in row if name not in _FIELDS and row[name] is not None]
