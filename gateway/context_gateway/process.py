@@ -41,7 +41,10 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     except ValueError:
         is_valid = False
     if not is_valid or parts.username or parts.query:
-        raise click.BadParameter("give a URL without a key, such as http://127.0.0.1:8080/v1")
+        raise click.BadParameter(
+            "give a URL with http:// or https:// and without a key, such as"
+            " http://127.0.0.1:8080/v1"
+        )
     base = url.rstrip("/").removesuffix("/chat/completions")
     return base if urlsplit(base).path else f"{base}/v1"
 
