@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from context_windows import fit
 from support.api.cluster_calls import send
 from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
@@ -209,6 +210,14 @@ def test_a_different_conversation_with_the_same_id_is_rejected(
         and "--prefix" in result.stderr.decode()
     )
     assert get(node, "/v1/contexts/chat-001")["last_seq"] == 13
+
+
+@pytest.mark.slow
+def test_with_its_model_an_imported_chat_is_counted_as_by_fit(node: RunningNode) -> None:
+    given = conversation(1)
+    imported(node, "-", "--model", "gpt-5.2", stdin=json.dumps(given).encode())
+    window = get(node, "/v1/contexts/chat-001/context?format=openai")
+    assert window["used_tokens"] == fit(given["messages"], model="gpt-5.2").used_tokens
 
 
 @pytest.mark.slow

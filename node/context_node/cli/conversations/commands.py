@@ -57,6 +57,12 @@ def _roles(
 )
 @click.option("--prefix", default="", metavar="TEXT", help="Text to add before every id.")
 @click.option(
+    "--model",
+    metavar="NAME",
+    help="Model of every context, which decides how tokens are counted. Default: the model in the"
+    " file, or the node's default.",
+)
+@click.option(
     "--token-budget",
     type=click.IntRange(1, 10_000_000),
     metavar="TOKENS",
@@ -84,6 +90,7 @@ async def import_command(
     is_dry_run: bool,
     roles: dict[str, str],
     prefix: str,
+    model: str | None,
     token_budget: int | None,
     concurrency: int,
     batch: int,
@@ -117,12 +124,12 @@ async def import_command(
     \b
         contextstore import chats.jsonl
         contextstore import messages.csv --role support=assistant --dry-run
-        contextstore import chats.jsonl.gz --token-budget 4000 --prefix archive:
+        contextstore import chats.jsonl.gz --model gpt-5.2 --token-budget 4000 --prefix archive:
         contextstore import chatgpt-export.zip --prefix chatgpt:
         zcat chats.jsonl.gz | contextstore import - --url http://node:4000
     """
     started = time.monotonic()
-    options = ImportOptions(prefix, token_budget, concurrency, batch, trust_policies)
+    options = ImportOptions(prefix, model, token_budget, concurrency, batch, trust_policies)
     with _opened(file, roles) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:

@@ -37,10 +37,11 @@ PROBLEMS_SHOWN_MAX = 50
 
 @dataclass(frozen=True, slots=True)
 class ImportOptions:
-    """`prefix` is added before each id. `token_budget` overrides the budgets in the file. `batch`
-    is the maximum number of messages in one append."""
+    """`prefix` is added before each id. `model` and `token_budget` override those in the file.
+    `batch` is the maximum number of messages in one append."""
 
     prefix: str = ""
+    model: str | None = None
     token_budget: int | None = None
     concurrency: int = 8
     batch: int = 100
@@ -138,6 +139,8 @@ class Importer:
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
         """Create or configure the context. Returns its number of messages, and its head."""
         config = dict(conversation.config)
+        if self._options.model is not None:
+            config["model"] = self._options.model
         if self._options.token_budget is not None:
             config["token_budget"] = self._options.token_budget
         if isinstance(config.get("policy"), dict):
