@@ -213,6 +213,25 @@ def test_a_different_conversation_with_the_same_id_is_rejected(
 
 
 @pytest.mark.slow
+def test_a_second_import_tells_what_it_does_not_change(node: RunningNode) -> None:
+    url = "data:image/png;base64," + png(300, 300, padding=300_000)
+    picture = {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+    messages = [picture, *conversation(1, turns=260)["messages"], picture]
+
+    def said(messages: list[dict[str, Any]]) -> bytes:
+        result = imported(node, "-", stdin=json.dumps({"id": "a", "messages": messages}).encode())
+        assert result.returncode == 0, result.stderr
+        return result.stderr
+
+    said(messages)
+    assert b"Left out" not in said(messages)
+    for at in (2, 1_002):  # on two pages
+        messages[at] = {"role": "user", "content": "Edited"}
+    assert b"Left out changes of messages that the store has already: 2\n" in said(messages)
+    assert b"Contexts with more messages than the file, which stay: 1\n" in said(messages[:2])
+
+
+@pytest.mark.slow
 def test_with_its_model_an_imported_chat_is_counted_as_by_fit(node: RunningNode) -> None:
     given = conversation(1)
     imported(node, "-", "--model", "gpt-5.2", stdin=json.dumps(given).encode())

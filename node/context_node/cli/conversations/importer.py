@@ -114,8 +114,10 @@ class Importer:
         messages = conversation.messages
         done, head_seq = await self._prepare(path, conversation)
         if done:
-            done = min(done, len(messages))
-            await self._check_same(path, messages, done)
+            if done > len(messages):
+                self.report.notes["Contexts with more messages than the file, which stay"] += 1
+                done = len(messages)
+            await self._check_same(path, messages[:done])
             self.report.present += done
         if done < len(messages) and head_seq != done:
             await self._switch(path, done, done)
@@ -162,23 +164,30 @@ class Importer:
             found = await self._client.request("PUT", path, config)
         return int(found["last_seq"]), int(found["head_seq"])
 
-    async def _check_same(self, path: str, messages: list[dict[str, Any]], count: int) -> None:
-        """Raise `ImportFailed` unless message `count` of the context equals that of the file.
-
-        Comparing one message is enough, because `if_seq` keeps all appends in order. A tombstone
-        has nothing to compare, so the message before it counts."""
-        for seq in range(count, 0, -1):
-            query = f"from_seq={seq}&limit=1&branch=all"
+    async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
+        """Compare the context's first messages with these, except tombstones. If the last one
+        differs, nothing can follow it: raises `ImportFailed`. Others have been edited, and are
+        counted."""
+        different: list[int] = []
+        last = 0
+        after: int | None = 0
+        while after is not None and after < len(messages):
+            query = f"after_seq={after}&limit={min(len(messages) - after, 1000)}&branch=all"
             page = await self._client.request("GET", f"{path}/messages?{query}")
-            stored = page["messages"][0]
-            if stored.get("erased"):
-                continue
-            if is_same(stored, messages[seq - 1]):
-                return
+            for stored in page["messages"]:
+                if stored["seq"] <= len(messages) and not stored.get("erased"):
+                    last = stored["seq"]
+                    if not is_same(stored, messages[last - 1]):
+                        different.append(last)
+            after = page["next"]
+        if last in different:
             raise ImportFailed(
-                f"The context contains another conversation: its message {seq} is different. "
-                "Use another --prefix, or purge the context first."
+                f"The context contains another conversation: its message {different[0]} is"
+                " different. The file must have each conversation from its first message, also to"
+                " add new ones. If it has, use another --prefix, or purge the context first."
             )
+        if different:
+            self.report.left_out["changes of messages that the store has already"] += len(different)
 
     async def _append(self, path: str, context_id: str, first: int, bodies: list[bytes]) -> None:
         """Append `bodies` after the first `first` messages. If the node rejects the request as too
