@@ -29,7 +29,9 @@ services:
     environment:
       UPSTREAM_API_KEY: ${UPSTREAM_API_KEY:-}
       CONTEXTSTORE_GATEWAY_CONTEXT_TOKENS: ${CONTEXT_TOKENS:-}
+      CONTEXTSTORE_GATEWAY_SECRET_FILE: /var/lib/contextstore/gateway.secret
     ports: ["127.0.0.1:4080:4080"]
+    volumes: ["gateway:/var/lib/contextstore"]
     extra_hosts: ["host.docker.internal:host-gateway"]
     stop_grace_period: 130s # Running answers get two minutes.
     healthcheck: # It is unhealthy if it does not reach the model or the node.
@@ -74,5 +76,6 @@ services:
 
 volumes:
   data:
+  gateway:
   backups:
   postgres:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import click
 
 from context_gateway import tls
+from context_gateway.secret import read_secret
 from context_gateway.settings import Settings
 
 LAST_WRITES_S = 3.0
@@ -68,6 +69,13 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
     "--url",
     envvar="CONTEXTSTORE_URL",
     help="Nodes of the store, separated by commas. Without a store, nothing is recorded.",
+)
+@click.option(
+    "--secret-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    show_default="~/.config/contextstore/gateway.secret",
+    help="The secret for the ids of stored chats. It is created if it is missing. All gateways of a"
+    " store need the same.",
 )
 @click.option("--host", default="127.0.0.1", help="The address to listen on; empty for all.")
 @click.option("--port", default=4080, type=click.IntRange(0, 65535), help="The port to listen on.")
@@ -123,6 +131,7 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 def gateway(
     exit_with_stdin: bool,
     memory_mib: int,
+    secret_file: Path | None,
     tls_cert_file: Path | None,
     tls_key_file: Path | None,
     ca_file: Path | None,
@@ -156,8 +165,9 @@ def gateway(
     if exit_with_stdin:
         options["drain_s"] = 0
     own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
-    settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
+    options["secret"] = _secret(secret_file) if options["url"] else b""
+    settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()  # Modules stay, so a collection would scan them for nothing.
     gc.set_threshold(COLLECTED_AFTER)
@@ -187,6 +197,17 @@ def gateway(
         raise click.UsageError(
             f"Cannot listen on {address}: {error.strerror}. Choose another port."
         ) from error
+
+
+def _secret(file: Path | None) -> bytes:
+    file = file or Path(click.get_app_dir("contextstore"), "gateway.secret")
+    try:
+        return read_secret(file)
+    except (OSError, ValueError) as error:
+        raise click.UsageError(
+            f"Cannot use the secret in {file}: {error}. Write one with `openssl rand -hex 32`, and"
+            " name its file with --secret-file."
+        ) from None
 
 
 def _own_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:

@@ -17,6 +17,8 @@ class Settings:
     upstream_key_file: Path | None
     upstream_timeout_s: float
     url: str | None
+    secret: bytes = field(repr=False)
+    """For the ids that are made from text. Empty without a store."""
     store_tls: ssl.SSLContext
     host: str
     port: int

@@ -26,6 +26,13 @@ def deployment(of: Cluster, found: Object | None = None) -> Object:
     return gateway.deployment(of, "image:1", found, is_tls=False, assigns_user=False)
 
 
+def test_the_pods_get_their_own_secret_and_not_that_of_the_nodes() -> None:
+    pod = deployment(cluster())["spec"]["template"]["spec"]
+    [secret] = [each["secret"] for each in pod["volumes"] if each["name"] == "gateway-secret"]
+    assert secret["items"] == [{"key": "gateway-secret", "path": "secret"}]
+    assert "--secret-file=/etc/contextstore/gateway/secret" in pod["containers"][0]["args"]
+
+
 def test_all_pods_get_the_additions_of_the_pod_template() -> None:
     mount = {"name": "extra", "mountPath": "/extra"}
     on_data = {"name": "chown", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}

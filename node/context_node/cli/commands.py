@@ -8,6 +8,7 @@ reports the reason when it is called, and does not affect the others.
 """
 
 import gc
+import os
 import platform
 import signal
 import sys
@@ -238,6 +239,8 @@ def _start_gateway(upstream: str, settings: Settings) -> None:
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
     url = f"http://{f'[{host}]' if ':' in host else host}:{settings.port}"
     command = ["gateway", "--upstream", upstream, "--url", url, "--exit-with-stdin"]
+    if "CONTEXTSTORE_GATEWAY_SECRET_FILE" not in os.environ:
+        command += ["--secret-file", os.path.join(settings.data_dir, "gateway.secret")]
     child = Popen([sys.executable, "-m", "context_node", *command], stdin=PIPE, process_group=0)
 
     def stop_with_it() -> None:

@@ -83,6 +83,8 @@ class CredentialKeeper:
         clients. While it `is_restoring`, the nodes get no keys of apps. Raises `Unusable` if some
         are invalid and pods cannot run without them."""
         operator_key = await self._secret(cluster, has_begun)
+        if cluster.spec.gateway is not None:
+            await self._gateway_secret(cluster)
         errors: list[str] = []
         news: list[str] = []
         pending: list[str] = []
@@ -180,6 +182,13 @@ class CredentialKeeper:
         else:
             return held["operator-key"]
         return entries(await self._get("Secret", cluster, name)).get("operator-key", "")
+
+    async def _gateway_secret(self, cluster: Cluster) -> None:
+        """Add the gateways' secret if it is missing. They never get that of the nodes."""
+        name = names.secrets(cluster.metadata.name)
+        if names.GATEWAY_SECRET not in entries(await self._get("Secret", cluster, name)):
+            body = {"stringData": {names.GATEWAY_SECRET: secrets.token_hex(32)}}
+            await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
 
     async def rotate_secret(self, cluster: Cluster, accepted: Collection[tuple[str, ...]]) -> str:
         """Take the next step of a rotation of the nodes' secret, if the user has asked for one.

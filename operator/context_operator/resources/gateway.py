@@ -4,6 +4,7 @@ from context_operator.resources import names, pods
 from context_operator.resources.spec import Cluster, GatewaySpec, Object
 
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
+SECRET_DIR = "/etc/contextstore/gateway"
 REPLICAS = 2
 """Number of pods, unless the spec or an autoscaler sets another."""
 
@@ -86,6 +87,7 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
         "url": names.client_url(cluster, is_tls=is_tls),
         "host": "",  # IPv4 and IPv6
         "upstream-key-file": gateway.secret_ref and f"{KEY_DIR}/{KEY_FILE}",
+        "secret-file": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "context-tokens": gateway.context_tokens,
         "model-family": gateway.model_family,
         "policy": gateway.policy_ref and gateway.policy_ref.name,
@@ -117,7 +119,9 @@ def _container(gateway: GatewaySpec, image: str, *, is_tls: bool) -> Object:
 
 def _files(cluster: Cluster, gateway: GatewaySpec, *, is_tls: bool) -> dict[str, Object]:
     """The volumes, by their folder. Pods start even without the key of the model's server."""
-    found = {}
+    own = [{"key": names.GATEWAY_SECRET, "path": names.SECRET_FILE}]
+    secrets = names.secrets(cluster.metadata.name)
+    found = {SECRET_DIR: pods.secret_volume("gateway-secret", secrets, items=own)}
     if (entry := gateway.secret_ref) is not None:
         items = [{"key": entry.key, "path": KEY_FILE}]
         found[KEY_DIR] = pods.secret_volume("upstream", entry.name, items=items, optional=True)

@@ -28,6 +28,8 @@ FAST = ("--constant=cluster.raft_tick_s=0.05", *SMALL)
 
 OF_MAKE = frozenset({"ARGS", "MAKEFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "MFLAGS"})
 """Variables that `make test ARGS=…` hands on; a `make run` inside a test would obey them."""
+GATEWAY_SECRET = Path(__file__).with_name("gateway_secret.txt")
+"""So that no test writes one into the home folder."""
 
 
 def clean_environment(**extra: str) -> dict[str, str]:
@@ -38,7 +40,8 @@ def clean_environment(**extra: str) -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(("CONTEXTSTORE_", "OTEL_")) and name not in OF_MAKE
     }
-    return {**kept, "PYTHONUNBUFFERED": "1", **extra}
+    own = {"PYTHONUNBUFFERED": "1", "CONTEXTSTORE_GATEWAY_SECRET_FILE": str(GATEWAY_SECRET)}
+    return kept | own | extra
 
 
 def run_command(
