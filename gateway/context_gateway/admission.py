@@ -1,12 +1,15 @@
-"""Keeps the requests in progress within the gateway's memory.
+"""Keeps the requests in progress within the gateway's memory, and shares it among API keys.
 
-    async with admission.admitted(length, pieces) as body:
+    async with admission.admitted(key_id, length, pieces) as body:
         parsed = await in_thread(lambda: parse(body))
-        hold(len(page))     # For what else the request keeps until its end.
+        hold(len(page))         # For other data that the request keeps.
+        release_copies()        # When the model's server has the request.
 
-A request waits twice: for room to read its body, and then for room to work on it. Later it never
-waits, because two requests could wait for each other: `hold` raises instead. A large request leaves
-more room free than a small one needs, so small ones pass those that wait.
+A request may wait for memory twice: while its body arrives, and before the work on it begins. After
+that it never waits, because two requests could wait for each other: `hold` raises instead.
+
+Each key must leave a part of the memory that is available to it free, so no key can lock out the
+others. A large request must leave more free than a small one, so small ones pass those that wait.
 
 The shares of the memory, and the factors, are measured by `make faults NAME=largest ARGS=gateway`.
 """
@@ -14,11 +17,13 @@ The shares of the memory, and the factors, are measured by `make faults NAME=lar
 import asyncio
 import ctypes
 import gc
+from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from itertools import filterfalse, starmap
 from operator import mul
 from traceback import clear_frames
@@ -29,8 +34,10 @@ import msgspec
 from context_gateway.protocol.errors import ApiError
 
 BODY_BYTES_MAX = 64 << 20
-WAIT_S, READ_S = 120.0, 60.0
-"""How long a request may wait for room, and take to send its body."""
+WAIT_S = 120.0
+"""How long a request may wait for memory."""
+READ_S, READ_PAUSE_S = 60.0, 15.0
+"""How long a caller may take to send a body, and how long it may pause while it does."""
 
 VALUE_BYTES, REQUEST_BYTES = 100, 50_000
 """The memory of a decoded JSON value besides its text, and of a request without a body."""
@@ -39,7 +46,8 @@ ANSWER_COPIES = 8
 
 SMALL_BYTES, LARGE_BYTES = 64 << 10, 2 << 20
 """Requests below, between and above these sizes have a thread each. So none waits for a much larger
-one, and only one large request at a time has the copies that fitting makes."""
+one, and only one large request at a time has the copies that fitting makes. The first
+`SMALL_BYTES` of a body are read without waiting, as the connection's buffer holds as much."""
 
 Result = TypeVar("Result")
 
@@ -58,45 +66,76 @@ class Weight(NamedTuple):
 
 
 class _Pool:
-    """A number of bytes that requests share."""
+    """A number of bytes that the requests of all API keys share."""
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = self.free_bytes = size_bytes
-        self._waiting: dict[asyncio.Event, int] = {}
-        """In the order of their arrival, each with the free bytes that it needs."""
+        self.held = Counter[str]()
+        """The bytes that each key has taken."""
+        self._waiting: dict[asyncio.Event, Callable[[], bool]] = {}
+        """In the order of arrival, each with its condition."""
 
-    async def take(self, size: int) -> None:
-        """Wait for room. Raises `ApiError`."""
-        has_room = asyncio.Event()
-        needed = self._waiting[has_room] = size + min(100 * size, self.size_bytes // 3)
+    def available_to(self, key_id: str) -> int:
+        """The bytes that no other key has taken."""
+        return self.free_bytes + self.held[key_id]
+
+    async def wait_until(self, has_room: Callable[[], bool]) -> None:
+        """Raises `ApiError` after `WAIT_S`."""
+        if has_room():
+            return
+        self._waiting[changed := asyncio.Event()] = has_room
         try:
             async with asyncio.timeout(WAIT_S):
-                while needed > self.free_bytes:
-                    has_room.clear()
-                    await has_room.wait()
+                while not has_room():
+                    changed.clear()
+                    await changed.wait()
         except TimeoutError:
             raise _overloaded() from None
         finally:
-            del self._waiting[has_room]
-        self.free_bytes -= size
+            del self._waiting[changed]
 
-    def give_back(self, size: int) -> None:
-        self.free_bytes += size
-        for has_room, needed in self._waiting.items():
-            if needed <= self.free_bytes:
-                has_room.set()
+    def take(self, key_id: str, size_bytes: int) -> None:
+        self.free_bytes -= size_bytes
+        self.held[key_id] += size_bytes
+
+    def give_back(self, key_id: str, size_bytes: int) -> None:
+        self.take(key_id, -size_bytes)
+        if not self.held[key_id]:
+            del self.held[key_id]
+        for changed, has_room in self._waiting.items() if size_bytes else ():
+            if has_room():
+                changed.set()
+
+
+class _WorkingPool(_Pool):
+    """Also returns freed memory to the operating system, from time to time."""
+
+    def __init__(self, size_bytes: int) -> None:
+        super().__init__(size_bytes)
+        self._freed_bytes = 0
+
+    def give_back(self, key_id: str, size_bytes: int) -> None:
+        self._freed_bytes += size_bytes
+        if self._freed_bytes > self.size_bytes // 4:
+            self._freed_bytes = 0
+            # After the request has unwound, and before those that wait go on.
+            asyncio.get_running_loop().call_soon(_THREADS[-1].submit, _release_memory)
+        super().give_back(key_id, size_bytes)
 
 
 @dataclass(slots=True)
 class _Lease:
-    """The room of one request."""
+    """The memory of one request."""
 
     pool: _Pool
+    key_id: str
     taken_bytes: int = 0
-    """0 when the request has ended."""
+    """What it has taken from the pool; 0 when the request has ended."""
     used_bytes: int = 0
-    heir: "asyncio.Task[None] | None" = None
-    """Has the room from the end of the request until its own."""
+    decoded_bytes: int = 0
+    """The size of its decoded body, which it keeps until its end."""
+    recording: "asyncio.Task[None] | None" = None
+    """A background task that keeps this memory reserved until it finishes."""
 
 
 _lease: ContextVar[_Lease | None] = ContextVar("lease", default=None)
@@ -108,17 +147,16 @@ class Admission:
     def __init__(self, memory_bytes: int) -> None:
         self.body_bytes_max = min(BODY_BYTES_MAX, memory_bytes // 30)
         self.weight_max = Weight(memory_bytes // 4096, 2 * self.body_bytes_max)
-        self._reading, self._working = _Pool(memory_bytes // 16), _Pool(memory_bytes * 3 // 11)
-        self._ended_bytes = 0
-        """Of the requests that have ended since memory was last released."""
+        self._reading = _Pool(memory_bytes // 14)
+        self._working = _WorkingPool(memory_bytes * 3 // 11)
 
     @asynccontextmanager
     async def admitted(
-        self, length: int | None, pieces: AsyncIterable[bytes]
+        self, key_id: str, length: int | None, pieces: AsyncIterable[bytes]
     ) -> AsyncIterator[bytearray]:
-        """Read a body of this length, if that is known, and hold the room of its request. The body
-        is emptied at the end. Raises `ApiError`."""
-        body, lease = bytearray(), _Lease(self._working)
+        """Read a body, and reserve memory for its request in the share of this API key. `length` is
+        None if it is unknown. The body is emptied at the end. Raises `ApiError`."""
+        body, lease = bytearray(), _Lease(self._working, key_id)
         token = _lease.set(lease)
         try:
             await self._admit(
@@ -130,10 +168,11 @@ class Admission:
             raise
         finally:
             taken_bytes, lease.taken_bytes = lease.taken_bytes, 0
-            if lease.heir is None:
-                self._end(taken_bytes)
+            if lease.recording is None:
+                self._working.give_back(key_id, taken_bytes)
             else:
-                lease.heir.add_done_callback(lambda _: self._end(taken_bytes))
+                give_back = self._working.give_back
+                lease.recording.add_done_callback(lambda _: give_back(key_id, taken_bytes))
             _lease.reset(token)
             with suppress(BufferError):  # A thread still reads it.
                 body.clear()
@@ -143,37 +182,46 @@ class Admission:
     ) -> None:
         if length > self.body_bytes_max:
             raise self._too_large()
-        await self._reading.take(length)
+        key_id = lease.key_id
         try:
-            await self._read(pieces, body)
+            await self._read(key_id, length, pieces, body)
             lease.used_bytes = len(body)
             weight = await in_thread_if_large(lambda: weigh(body, self.weight_max.values))
             if any(own > most for own, most in zip(weight, self.weight_max, strict=True)):
                 raise self._too_large()
             # The decoded body, a window that is as large, and its JSON for the model's server.
             needed = REQUEST_BYTES + 2 * weight.size_bytes + len(body)
-            await self._working.take(needed)
-            lease.taken_bytes, lease.used_bytes = needed, weight.size_bytes
+            await self._working.wait_until(lambda: self._may_work(key_id, needed))
+            self._working.take(key_id, needed)
+            lease.taken_bytes = needed
+            lease.used_bytes = lease.decoded_bytes = weight.size_bytes
         finally:
-            self._reading.give_back(length)
+            self._reading.give_back(key_id, _counted(len(body)))
 
-    async def _read(self, pieces: AsyncIterable[bytes], body: bytearray) -> None:
-        try:
-            async with asyncio.timeout(READ_S):
-                async for piece in pieces:
-                    body += piece
-                    if len(body) > self.body_bytes_max:
-                        raise self._too_large()
-        except TimeoutError:
-            raise ApiError(408, "request_timeout", "The body did not come in time.") from None
+    async def _read(
+        self, key_id: str, length: int, pieces: AsyncIterable[bytes], body: bytearray
+    ) -> None:
+        """Fill `body`, and take memory for each piece only when it has arrived."""
+        async for piece in _with_timeouts(pieces):
+            if len(body) + len(piece) > length:
+                raise self._too_large()
+            if more := _counted(len(body) + len(piece)) - _counted(len(body)):
+                await self._reading.wait_until(partial(self._may_read, key_id, len(body), length))
+                self._reading.take(key_id, more)
+            body += piece
 
-    def _end(self, taken_bytes: int) -> None:
-        self._ended_bytes += taken_bytes
-        if self._ended_bytes > self._working.size_bytes // 4:
-            self._ended_bytes = 0
-            # After the request has unwound, and before those that wait go on.
-            asyncio.get_running_loop().call_soon(_THREADS[-1].submit, _release_memory)
-        self._working.give_back(taken_bytes)
+    def _may_read(self, key_id: str, read_bytes: int, length: int) -> bool:
+        """A body may grow only while all the rest of it would fit too. Otherwise the pool could
+        fill up with halves of bodies, none of which can end."""
+        pool, own = self._reading, _counted(read_bytes)
+        has_other_bodies = pool.held[key_id] > own
+        kept_free = pool.available_to(key_id) * 7 // 15 if has_other_bodies else 0
+        return _counted(length) - own + kept_free <= pool.free_bytes
+
+    def _may_work(self, key_id: str, size_bytes: int) -> bool:
+        pool = self._working
+        kept_free = min(100 * size_bytes + pool.held[key_id] // 3, pool.available_to(key_id) // 3)
+        return size_bytes + kept_free <= pool.free_bytes
 
     def _too_large(self) -> ApiError:
         return ApiError(
@@ -196,9 +244,11 @@ def hold(size_bytes: int) -> None:
         text += " --context-tokens or max_output_tokens, or give the gateway more memory."
         raise ApiError(413, "request_too_large", text)
     if (more := used - lease.taken_bytes) > 0:
-        if more + min(10 * used, pool.size_bytes // 8) > pool.free_bytes:
+        key_id = lease.key_id
+        kept_free = min(10 * used + pool.held[key_id] // 4, pool.available_to(key_id) // 5)
+        if more + kept_free > pool.free_bytes:
             raise _overloaded()
-        pool.free_bytes -= more
+        pool.take(key_id, more)
         lease.taken_bytes = used
     lease.used_bytes = used
 
@@ -212,10 +262,19 @@ def briefly() -> Iterator[None]:
         lease.used_bytes = before
 
 
-def leave_room_to(task: asyncio.Task[None]) -> None:
-    """If the running request is large, its room is free only when this task has ended too."""
-    if (lease := _lease.get()) and lease.used_bytes > LARGE_BYTES:
-        lease.heir = task
+def release_copies() -> None:
+    """Free the memory of the running request's window. It keeps only its decoded body, for a second
+    try and for its recording."""
+    if (lease := _lease.get()) and lease.taken_bytes:
+        kept = REQUEST_BYTES + lease.decoded_bytes
+        lease.pool.give_back(lease.key_id, lease.taken_bytes - kept)
+        lease.taken_bytes, lease.used_bytes = kept, lease.decoded_bytes
+
+
+def keep_memory_for(recording: asyncio.Task[None]) -> None:
+    """The memory of the running request stays reserved until this task has ended too."""
+    if lease := _lease.get():
+        lease.recording = recording
 
 
 def hold_chunk(json: bytes | bytearray) -> None:
@@ -262,6 +321,29 @@ def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     longest = max([max(map(len, texts), default=0), *starmap(mul, wide)])
     more = sum([length * (width - 1) for length, width in wide])
     return Weight(values, len(json) + more + longest + VALUE_BYTES * values)
+
+
+async def _with_timeouts(pieces: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """Raises `ApiError` if the caller is too slow. Time between two reads does not count."""
+    clock, left_s, source = asyncio.get_running_loop().time, READ_S, aiter(pieces)
+    while True:
+        began_s = clock()
+        try:
+            async with asyncio.timeout(min(left_s, READ_PAUSE_S)):
+                piece = await anext(source, None)
+        except TimeoutError:
+            text = f"The body must arrive within {READ_S:.0f} s, without a pause of"
+            text += f" {READ_PAUSE_S:.0f} s. Send the request again."
+            raise ApiError(408, "request_timeout", text) from None
+        if piece is None:
+            return
+        left_s -= clock() - began_s
+        yield piece
+
+
+def _counted(body_bytes: int) -> int:
+    """How much of a body is taken from the pool for reading."""
+    return max(0, body_bytes - SMALL_BYTES)
 
 
 def _width(text: bytes) -> int:

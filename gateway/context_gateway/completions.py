@@ -1,7 +1,8 @@
 """Answers one request of Chat Completions: fits its messages, and passes the rest through.
 
 Invariants: the model's input depends only on the request and on the model's limit. The caller gets
-the bytes of the model's server. A request that the library cannot read goes to the model as it is.
+the bytes of the model's server, except for a usage that only the gateway has asked for. A request
+that the library cannot read goes to the model as it is.
 """
 
 import time
@@ -12,19 +13,19 @@ from functools import partial
 
 import msgspec
 
-from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
-from context_gateway.chains.recorder import Bill, Chat
+from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, used_bytes
+from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import check_files, is_cut
 from context_gateway.fitting import budget_within, recorded_settings
-from context_gateway.limits import Asker, Prompt, Room
+from context_gateway.limits import Caller, Room
 from context_gateway.protocol.answers import Answer
+from context_gateway.protocol.bills import UsageFilter, bill_for, estimated_tokens
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply
-from context_gateway.protocol.histories import opening_digest
 from context_gateway.services import Services
+from context_gateway.upstream import Prompt
 from context_windows import FittedWindow
-from context_windows.formats.usage import read_counts
 
 
 class Completion:
@@ -42,30 +43,62 @@ class Completion:
         """Headers for the response, which say what the model has got."""
         self._services, self._tenant = services, tenant
         self._request, self._headers = request, headers
-        self._asker = Asker(api_key, request.model, opening_digest(request.messages))
+        self._names = chat_names(request.members, headers)
+        chat = [self._names, request.settings()]
+        self._caller = Caller(api_key, request.model, chat, request.members["messages"])
+        self._adds_usage = request.lacks_usage and not services.upstream.is_llama_server
         self._named: Json | None = None
         self._room = Room()
-        self._left_out_tokens = 0
-        """Both of the last prompt."""
+        self._tokens = self._left_out_tokens = 0
+        """All three are those of the last prompt."""
 
     async def replies(self) -> AsyncGenerator[Reply, None]:
         """The response of the model's server, piece by piece. Raises `ApiError`."""
-        services, started_s, reader = self._services, time.monotonic(), _Reader()
-        call = partial(services.upstream.relay, self._asker.api_key, self._headers)
-        self._named = await services.fitter.named_policy(self._tenant, may_wait=False)
-        if services.settings.truncation == "disabled":
-            replies = call(self._request.members)
-        else:
-            prompt = await self._prompt(room := await services.limits.room(self._asker))
-            services.metrics.window_seconds.observe(time.monotonic() - started_s)
-            replies = services.limits.answer(self._asker, room, prompt, self._prompt, call)
+        self._named = await self._services.fitter.named_policy(self._tenant, may_wait=False)
+        reader, hidden, last = _Reader(), UsageFilter(), None
         try:
-            async with aclosing(replies):
+            async with aclosing(self._relayed()) as replies:
+                async for last in replies:
+                    reader.feed(last.body)
+                    yield last._replace(body=hidden.feed(last.body)) if self._adds_usage else last
+            if last is not None and (rest := hidden.finish()):
+                yield last._replace(body=rest)
+        finally:  # A client may leave as soon as it has the last word.
+            if last is not None:
+                self._note(reader.finish())
+
+    async def _relayed(self) -> AsyncGenerator[Reply, None]:
+        try:
+            async with aclosing(await self._ask()) as replies:
                 async for reply in replies:
-                    reader.feed(reply.body)
                     yield reply
-        finally:  # A client may leave as soon as it has the last chunk.
-            self._note(reader.finish())
+        except ApiError as error:
+            # Some servers refuse each field that they do not know, before their answer begins.
+            if not (self._adds_usage and error.reply and b"stream_options" in error.reply.body):
+                raise
+            self._adds_usage = False
+            hold(used_bytes())  # The memory for the first window was freed when that was sent.
+            async with aclosing(await self._ask()) as replies:
+                async for reply in replies:
+                    yield reply
+
+    async def _ask(self) -> AsyncGenerator[Reply, None]:
+        services, started_s = self._services, time.monotonic()
+        call = partial(services.upstream.relay, self._caller.api_key, self._headers)
+        if services.settings.truncation == "disabled":
+            return call(self._as_prompt({}))
+        prompt = await self._prompt(room := await services.limits.room(self._caller))
+        services.metrics.window_seconds.observe(time.monotonic() - started_s)
+        return services.limits.answer(self._caller, room, prompt, self._prompt, call)
+
+    def _as_prompt(self, changes: Json, tokens: int = 0, images: int = 0) -> Prompt:
+        """The caller's request with some other fields."""
+        body = self._request.members | changes
+        if self._adds_usage:
+            body["stream_options"] = {**(body.get("stream_options") or {}), "include_usage": True}
+        prompt = Prompt(body, tokens, images)
+        self._tokens = tokens or estimated_tokens(prompt.size_bytes)
+        return prompt
 
     async def _prompt(self, room: Room) -> Prompt:
         request, fitter, self._room = self._request, self._services.fitter, room
@@ -79,7 +112,7 @@ class Completion:
                 raise
             # The model's server may know the shape, read the file, or take more than the budget.
             self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
-            return Prompt(request.members, 0)
+            return self._as_prompt({})
         if self._lacks_question(window):
             raise Overflow("Shorten the last message.", room.limit)
         # The operator sets a limit for a server that would cut the input in silence.
@@ -93,9 +126,7 @@ class Completion:
         }
         self._left_out_tokens = window.left_out_tokens
         self.report = _report(window, is_without_images=messages is not window.messages)
-        return Prompt(
-            {**request.members, **ceilings, "messages": messages}, window.used_tokens, images
-        )
+        return self._as_prompt({**ceilings, "messages": messages}, window.used_tokens, images)
 
     async def _window(self, budget: int | None) -> FittedWindow:
         request = self._request
@@ -112,24 +143,17 @@ class Completion:
         return last.get("role") == "user" and bool(window.messages) and is_cut(last, window)
 
     def _note(self, answer: Answer) -> None:
-        """Count and record the answer, if the model has ended it."""
+        """Count the answer, and record it if the model has ended it."""
         request, services = self._request, self._services
-        bill = None
-        if answer.usage and any(counts := read_counts(answer.usage)):
-            services.metrics.count_tokens(counts)
-            bill = Bill(answer.usage, request.model, self._left_out_tokens)
+        bill = bill_for(answer, request.model, self._tokens, self._left_out_tokens)
+        services.metrics.count_tokens(bill)
         if self._tenant is not None and answer.finish_reason is None:
             services.recorder.report(self._tenant, bill)
         elif self._tenant is not None:
-            chat = Chat(
-                [*request.messages, answer.message()],
-                "openai",
-                bill,
-                chat_names(request.members, self._headers),
-                recorded_settings(
-                    request.model, request.messages, self._room, self._named, request.tools
-                ),
+            settings = recorded_settings(
+                request.model, request.messages, self._room, self._named, request.tools
             )
+            chat = Chat(request.messages, [answer.message()], "openai", bill, self._names, settings)
             services.recorder.record(self._tenant, chat)
 
 
@@ -143,7 +167,7 @@ def _report(window: FittedWindow, *, is_without_images: bool) -> dict[str, str]:
 
 class _Reader:
     """Finds the answer in the bytes of a response, which is a stream or one JSON object. An answer
-    for which the gateway has no room is passed on, but neither counted nor recorded."""
+    for which the gateway has no room is passed on, but not recorded."""
 
     def __init__(self) -> None:
         self._answer = Answer()
@@ -156,7 +180,7 @@ class _Reader:
             if self._has_room:
                 self._read(data)
         except ApiError:
-            self._answer, self._rest, self._has_room = Answer(), bytearray(), False
+            self._answer.finish_reason, self._rest, self._has_room = None, bytearray(), False
 
     def _read(self, data: bytes) -> None:
         self._rest += data

@@ -1,26 +1,30 @@
 """Knows how much a model takes, and learns it from refusals.
 
-    room = await limits.room(asker)
-    async for piece in limits.answer(asker, room, await build(room), build, call):
+    room = await limits.room(caller)
+    async for piece in limits.answer(caller, room, await build(room), build, call):
         ...
 
 Without a known limit, the model gets everything until its server refuses. After any 400 or 413 it
-is asked once more, with less. What that shows holds for an hour, and only for the API key that has
-caused it. Unless the server has said what was too much, it holds only for that chat: one of its old
-messages may have been the reason. Nothing else changes a budget, so that windows keep their
-beginnings.
+is asked again, with less.
+
+What worked is remembered for an hour, but only for that chat. A caller can influence a refusal: the
+server may quote the request, and some texts have more tokens than we count. So a learned limit
+applies only to a request that contains all of the refused one, and would be refused as well.
+Nothing else changes a budget, so that windows keep their beginnings.
 """
 
 import logging
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AsyncExitStack, aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
+from context_gateway.admission import hold, in_thread_if_large, used_bytes
 from context_gateway.protocol.errors import ApiError, Json, Overflow
-from context_gateway.protocol.refusals import images_allowed, names_images
-from context_gateway.upstream import Upstream
+from context_gateway.protocol.items import prefix_digests
+from context_gateway.protocol.refusals import images_allowed
+from context_gateway.upstream import Prompt, Upstream
 
 logger = logging.getLogger(__name__)
 
@@ -32,29 +36,30 @@ the server has not said what fits."""
 BLIND_TOKENS_MIN = 1_000
 """A smaller window was refused for another reason than its size, unless the server says so."""
 EXCESS_MAX = 2.0
-"""The largest `Room.excess` that is learned. One odd text must not shrink all windows more."""
-LESSON_S, LESSONS_MAX = 3600.0, 1_000
+"""The largest `Room.excess` that is learned. One odd text must not shrink a whole chat more."""
+TRIES_MAX = 6
+"""Calls for one request, as long as the server says that the prompt is too long."""
+LEARNED_S, LEARNED_MAX = 3600.0, 10_000
+"""How long a learned limit holds, and for how many chats one is remembered."""
 
 Piece = TypeVar("Piece")
 
 
-class Asker(NamedTuple):
-    """Who asks which model."""
+class Caller(NamedTuple):
+    """Who asks which model, and in which chat."""
 
     api_key: str
     """The caller's. The model's server gets it if the gateway has none."""
     model: str
-    chat: str = ""
-    """What its requests have in common."""
+    chat: object
+    """JSON that all requests of the chat share: its id, or else its user and its settings."""
+    history: Sequence[Json] = ()
+    """The messages of a chat that has no id."""
 
-
-class Prompt(NamedTuple):
-    """A request to the model."""
-
-    body: Json
-    tokens: int
-    """Of its window, by our count."""
-    images: int = 0
+    async def digests(self) -> list[bytes]:
+        """A hash for each beginning of the history. The last one stands for the whole request."""
+        seed = [self.api_key.encode(errors="surrogateescape"), self.model, self.chat]
+        return await in_thread_if_large(lambda: prefix_digests(seed, self.history))
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +108,8 @@ class Room:
                 return room
         elif error.reply is None or error.reply.status not in (400, 413):
             return None
+        elif "stream_options" in error.message:
+            return None  # The server does not know this field.
         elif (images := images_allowed(error.message)) is not None and images < refused.images:
             return replace(self, images_max=images)
         elif refused.tokens < BLIND_TOKENS_MIN:
@@ -111,77 +118,107 @@ class Room:
         return replace(self, limit=limit, budget_max=budget_max)
 
 
+class _Learned(NamedTuple):
+    room: Room
+    listed_limit: int | None
+    """What the server listed at the time. If that changes, the room no longer holds."""
+    until_s: float
+
+
 class Limits:
     """The rooms of all models of one server. `tokens_max` is the operator's limit for them."""
 
     def __init__(self, upstream: Upstream, tokens_max: int | None) -> None:
         self._upstream = upstream
         self._tokens_max = tokens_max
-        self._lessons: dict[Asker, tuple[Room, float]] = {}
-        """Each with the time of its end. One without a `chat` holds for all."""
+        self._learned: dict[bytes, _Learned] = {}
+        """By the digest of the refused request, the oldest first."""
 
-    async def room(self, asker: Asker) -> Room:
-        """What is known now."""
-        learned = self._lesson(asker) or self._lesson(asker._replace(chat="")) or Room()
-        return replace(learned, limit=await self._limit(asker))
+    async def room(self, caller: Caller) -> Room:
+        """What is known now about the model, in this caller's chat."""
+        listed, now_s = await self._listed_limit(caller), time.monotonic()
+        while self._learned and self._learned[oldest := next(iter(self._learned))].until_s < now_s:
+            del self._learned[oldest]
+        digests = await caller.digests() if self._learned else []
+        learned = next(filter(None, map(self._learned.get, reversed(digests))), None)
+        return learned.room if learned and learned.listed_limit == listed else Room(listed)
 
     async def answer(
         self,
-        asker: Asker,
+        caller: Caller,
         room: Room,
         prompt: Prompt,
         rebuild: Callable[[Room], Awaitable[Prompt]],
-        call: Callable[[Json], AsyncGenerator[Piece, None]],
+        call: Callable[[Prompt], AsyncGenerator[Piece, None]],
     ) -> AsyncGenerator[Piece, None]:
         """What `call` yields for a prompt that was made for `room`, or else for a smaller one.
         If that does not help either, raises the first refusal."""
-        async with AsyncExitStack() as calls:
-            answer = await calls.enter_async_context(aclosing(call(prompt.body)))
-            try:
-                while (first := await anext(answer, None)) is not None and not first:
-                    yield first  # An empty piece is a sign of life. The server may still refuse.
-            except ApiError as refusal:
-                if (smaller := room.after(refusal, prompt, await self._limit(asker))) is None:
-                    raise
-                is_explained = isinstance(refusal, Overflow) or names_images(refusal.message)
-                if is_explained and not self._lesson(asker):
-                    asker = asker._replace(chat="")
+        refusals: list[ApiError] = []
+        while True:
+            async with aclosing(call(prompt)) as answer:
                 try:
-                    if (again := await rebuild(smaller)).body == prompt.body:
-                        raise refusal
-                    answer = await calls.enter_async_context(aclosing(call(again.body)))
                     while (first := await anext(answer, None)) is not None and not first:
+                        yield first  # An empty piece is a sign of life. A refusal may follow.
+                except ApiError as error:
+                    refusals.append(error)
+                else:
+                    if refusals:
+                        await self._learn(caller, room)
+                    if first is not None:
                         yield first
-                except ApiError as second:
-                    if isinstance(second, Overflow) and second.reply and second is not refusal:
-                        # The server has said it twice, so the next request begins with less.
-                        self._learn(asker, smaller.after(second, again, smaller.limit) or smaller)
-                    raise refusal if second.status < 500 else second from None
-                self._learn(asker, smaller)
-            if first is not None:
-                yield first
-            async for piece in answer:
-                yield piece
+                    async for piece in answer:
+                        yield piece
+                    return
+            room = await self._smaller_room(caller, room, prompt, refusals)
+            prompt = await _smaller_prompt(room, prompt, rebuild, refusals[0])
 
-    async def _limit(self, asker: Asker) -> int | None:
-        named = await self._upstream.limit(asker.model, asker.api_key)
-        return min(filter(None, (named, self._tokens_max)), default=None)
+    async def _smaller_room(
+        self, caller: Caller, room: Room, refused: Prompt, refusals: list[ApiError]
+    ) -> Room:
+        """The room for the next try. Raises the caller's error if there is none."""
+        first, last = refusals[0], refusals[-1]
+        named = last.limit if isinstance(last, Overflow) else None
+        smaller = room.after(last, refused, self._capped(named or room.limit))
+        if smaller is None or not (last is first or isinstance(last, Overflow)):
+            raise last if last.status >= 500 else first
+        if len(refusals) == TRIES_MAX:
+            await self._learn(caller, smaller)  # So the app's next try begins with less.
+            raise first
+        return smaller
 
-    def _lesson(self, asker: Asker) -> Room | None:
-        room, until_s = self._lessons.get(asker, (None, 0.0))
-        return room if time.monotonic() < until_s else None
+    async def _listed_limit(self, caller: Caller) -> int | None:
+        return self._capped(await self._upstream.limit(caller.model, caller.api_key))
 
-    def _learn(self, asker: Asker, room: Room) -> None:
+    def _capped(self, limit: int | None) -> int | None:
+        return min(filter(None, (limit, self._tokens_max)), default=None)
+
+    async def _learn(self, caller: Caller, room: Room) -> None:
         room = replace(room, excess=min(room.excess, EXCESS_MAX))
-        self._lessons.pop(asker, None)
-        self._lessons[asker] = room, time.monotonic() + LESSON_S
-        if len(self._lessons) > LESSONS_MAX:
-            del self._lessons[next(iter(self._lessons))]
+        listed, digest = await self._listed_limit(caller), (await caller.digests())[-1]
+        self._learned.pop(digest, None)
+        self._learned[digest] = _Learned(room, listed, time.monotonic() + LEARNED_S)
+        if len(self._learned) > LEARNED_MAX:
+            del self._learned[next(iter(self._learned))]
         images = "" if room.images_max is None else f" and {room.images_max} images"
         logger.warning(
-            "The server has refused a request for %r. Its windows now have at most %s tokens%s.",
-            *(asker.model, room.budget or "any number of", images),
+            "The server has refused a request for %r. For an hour, the windows of that chat have at"
+            " most %s tokens%s. The model's limit is taken to be %s.",
+            *(caller.model, room.budget or "any number of", images, room.limit or "unknown"),
         )
+
+
+async def _smaller_prompt(
+    room: Room, refused: Prompt, rebuild: Callable[[Room], Awaitable[Prompt]], refusal: ApiError
+) -> Prompt:
+    """Raises `refusal` if this room allows no prompt, or only the refused one."""
+    hold(used_bytes())  # The memory for the first window was freed when that was sent.
+    try:
+        prompt = await rebuild(room)
+    except ApiError as error:
+        raise error if error.status >= 500 else refusal from None
+    if prompt.checksum == refused.checksum:
+        raise refusal
+    return prompt
 
 
 def _answer_room(limit: int) -> int:

@@ -2,7 +2,8 @@
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 
-from context_windows.formats.usage import Counts
+from context_gateway.protocol.bills import Bill
+from context_windows.formats.usage import read_counts
 
 PREFIX = "contextstore_gateway"
 
@@ -13,7 +14,8 @@ class Metrics:
         ProcessCollector(registry=self.registry)
         self.requests = self._counter("requests", "Requests, by their result.", "route", "status")
         self.calls = self._counter("upstream_calls", "Calls of the model, by result.", "outcome")
-        self.tokens = self._counter("tokens", "Tokens that the model's server counted.", "kind")
+        self.tokens = self._counter("tokens", "Tokens of the calls of the model.", "kind")
+        self.estimates = self._counter("estimated_calls", "Calls whose tokens were estimated.")
         self.recordings = self._counter("recordings", "Answers to record, by result.", "outcome")
         for outcome in ("ok", "skipped", "failed"):
             self.recordings.labels(outcome)
@@ -37,8 +39,10 @@ class Metrics:
             registry=self.registry,
         )
 
-    def count_tokens(self, counts: Counts) -> None:
+    def count_tokens(self, bill: Bill) -> None:
         """Add the usage of an answer."""
+        counts = read_counts(bill.usage)
+        self.estimates.inc(int(bill.is_estimate))
         self.tokens.labels("input").inc(counts.input)
         self.tokens.labels("cached").inc(counts.cache_read)
         self.tokens.labels("output").inc(counts.output)

@@ -10,6 +10,7 @@ from context_gateway.chains.tenants import Tenants
 from context_gateway.fitting import Fitter
 from context_gateway.limits import Limits
 from context_gateway.metrics import Metrics
+from context_gateway.protocol.ids import Hasher
 from context_gateway.settings import Settings
 from context_gateway.store_check import StoreCheck
 from context_gateway.upstream import Upstream
@@ -33,11 +34,11 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
     async with AsyncExitStack() as stack:
         metrics, fitter, tenants, store_check = Metrics(), Fitter(settings), None, None
         if settings.url:
-            tenants = Tenants(settings.url, settings.store_tls)
+            tenants = Tenants(settings.url, settings.store_tls, Hasher(settings.secret))
             stack.push_async_callback(tenants.close)
             store_check = StoreCheck(settings.url, settings.store_tls, metrics)
             stack.push_async_callback(_end, asyncio.create_task(store_check.keep_checking()))
-        recorder = Recorder(metrics, settings.memory_bytes // 32)
+        recorder = Recorder(metrics, settings.memory_bytes // 8)
         stack.push_async_callback(recorder.close)
         upstream = Upstream(settings, metrics)
         stack.push_async_callback(upstream.close)

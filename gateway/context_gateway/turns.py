@@ -20,16 +20,16 @@ from context_gateway.chains import retries, writes
 from context_gateway.chains.chain import Chain, Record
 from context_gateway.chains.deletions import erase_refused
 from context_gateway.chains.places import Place, find_place, previous_not_found, with_loaded_tools
-from context_gateway.chains.recognition import MARK, newest_mark
-from context_gateway.chains.recorder import Bill, Chat
+from context_gateway.chains.recognition import remember_turns
+from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
-from context_gateway.limits import Asker, Prompt, Room
+from context_gateway.limits import Caller, Room
+from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
-from context_gateway.protocol.histories import opening_digest
-from context_gateway.protocol.ids import Group, group_of, new_chain
+from context_gateway.protocol.ids import Group, new_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
     FORMAT,
@@ -41,10 +41,10 @@ from context_gateway.protocol.outputs import Output
 from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
+from context_gateway.upstream import Prompt
 from context_windows import FittedWindow
 from context_windows.api.settings import ITEMS_MAX
 from context_windows.formats.acceptance import find_rules
-from context_windows.formats.usage import read_counts
 from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
 
 UNANSWERED_RETENTION = "1d"
@@ -69,31 +69,29 @@ class Turn:
         """As the last event has it."""
         self._services, self._settings, self._tenant = services, services.settings, tenant
         self._request, self._names = request, names
-        before = group_of(request.body.previous_response_id)
-        chat = request.conversation or (before.chain if before else opening_digest(request.items))
-        self._asker = Asker(api_key, request.model, chat)
+        self._caller = Caller(api_key, request.model, [names, request.settings()], request.items)
         self._attempt = attempt if request.is_stored else Attempt()
         self._room = Room()
         self._named: Json | None = None
         """The `named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
         self._tools: list[Json] | None = None
-        self._left_out_tokens = 0
-        """Of the last window from the library."""
+        self._tokens = self._left_out_tokens = 0
+        """Of the last window. Only the library says how much it has left out."""
 
     async def count_tokens(self) -> int:
         """The size of the window that the model would get."""
-        place = await find_place(self._tenant, self._request)
+        place = await find_place(self._tenant, self._request, self._names)
         self._request = await with_loaded_tools(self._request, place)
-        await self._learn_model()
+        await self._learn_model(place)
         return (await self._fitted(place)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
         """The events of the response, as many at once as there are; none for a sign of life."""
         started_s, request = time.monotonic(), self._request
-        place = await find_place(self._tenant, request, may_assume=request.is_stored)
+        place = await find_place(self._tenant, request, self._names, may_assume=request.is_stored)
         self._request = request = await with_loaded_tools(request, place)
-        await self._learn_model()
+        await self._learn_model(place)
         try:
             if earlier := await self._earlier_response(place):
                 self.response = earlier
@@ -101,21 +99,21 @@ class Turn:
                 return
             async with AsyncExitStack() as on_failure:
                 is_new = request.is_stored and await self._store_input(place, on_failure)
-                stored = None if place.is_guessed else self._stored
-                window = stored[1].window if stored else await self._fitted(place)
-                prompt = await self._prompt(window)
+                prompt = await self._first_prompt(place)
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
                 group = Group(chain_id, place.digest, self._attempt.nonce())
                 output, events = Output(group, request.tools, request.model), self._begin(group)
                 async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:
+                        if events:  # From now on the call costs tokens, however it ends.
+                            on_failure.callback(lambda: self._report(self._bill(output)))
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
                         events = []
                 events += output.finish()
                 ended = self._ended(output)
                 await self._commit(output, ended, place, is_new=is_new)
-                self._record(output, ended)
+                self._record(output)
                 on_failure.pop_all()
         except (ApiError, InvalidRequest, TooLarge) as error:
             # After other failures the input stays, and the retry finds it.
@@ -136,15 +134,19 @@ class Turn:
         """The response to an earlier attempt of this request."""
         if self._tenant is None or not self._request.is_stored:
             return None
-        self._attempt = self._attempt.at(self._request, place)
+        self._attempt = self._attempt.at(self._tenant, self._request, place)
         asked = self._tenant, place, self._attempt
         keyed = await retries.earlier_response(*asked)
         return keyed or await retries.retried_response(*asked, self._request.user)
 
-    async def _learn_model(self) -> None:
+    async def _learn_model(self, place: Place) -> None:
+        if self._request.conversation or self._request.body.previous_response_id:
+            # With a view, other callers may use the same chain.
+            own_id = place.chain.id if place.chain and not place.view else random_text()
+            self._caller = self._caller._replace(chat=own_id, history=())
         if find_rules("openai", self._settings.model_family or self._request.model).tools:
             self._tools = [tool.definition for tool in self._request.tools.values()] or None
-        self._room = await self._services.limits.room(self._asker)
+        self._room = await self._services.limits.room(self._caller)
         self._named = await self._services.fitter.named_policy(self._tenant)
 
     def _budget(self, room: Room) -> int:
@@ -185,27 +187,27 @@ class Turn:
             own |= {"instructions": None, "tools": None}  # They must not outlive their response.
             members = own | first | self._settings.policy_member()
             await writes.configure(chain, members, key=self._attempt.nonce())
-        self._stored = (
-            chain,
-            await writes.open_window(chain, place, settings),
-        )
-        if self._request.truncation == "disabled" and await chain.has_lost(self._stored[1].window):
+        if place.view is not None:
+            self._stored = chain, await writes.store_input(chain, place)
+            return False
+        self._stored = chain, (opened := await writes.open_window(chain, place, settings))
+        assert opened.window is not None
+        if self._request.truncation == "disabled" and await chain.has_lost(opened.window):
             advice = 'This chat has outgrown it before. Use truncation "auto".'
             raise Overflow(advice, self._room.limit)
         return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow:
-        """The window from the library, for a request that stores nothing or has a guessed place."""
-        request, items, head = self._request, place.items, place.parent_seq
-        if place.is_guessed:
+        """The window from the library, for a request that stores nothing or has a view."""
+        request, items = self._request, place.items
+        if not request.names_stored:
             items = envelopes_first(request.items)
         elif place.chain is not None:
-            earlier = await place.chain.items(
-                0, head, head, ITEMS_MAX, is_descending=True, is_visible=True
-            )
+            head_seq = place.parent_seq
+            earlier = await place.chain.history(place.view, head_seq, ITEMS_MAX, is_visible=True)
             if earlier.has_more and request.truncation == "disabled":
                 raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
-            items = [item for _, item in reversed(earlier.items)] + items
+            items = [item for _, item in earlier.items] + items
             hold(used_bytes())  # For the copies that fitting makes.
         own = {"instructions": request.body.instructions, "tools": self._tools}
         given: Json = {name: value for name, value in own.items() if value}
@@ -215,11 +217,17 @@ class Turn:
         return window
 
     def _answer(self, place: Place, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
-        call = partial(self._services.upstream.complete, self._asker.api_key)
+        call = partial(self._services.upstream.complete, self._caller.api_key)
         if self._request.truncation == "disabled":
-            return call(prompt.body)
+            return call(prompt)
         smaller = partial(self._smaller_prompt, place)
-        return self._services.limits.answer(self._asker, self._room, prompt, smaller, call)
+        return self._services.limits.answer(self._caller, self._room, prompt, smaller, call)
+
+    async def _first_prompt(self, place: Place) -> Prompt:
+        if self._stored is None or (window := self._stored[1].window) is None:
+            return await self._prompt(await self._fitted(place))
+        self._stored = self._stored[0], self._stored[1].without_text()
+        return await self._prompt(window)
 
     async def _prompt(self, window: AnyWindow) -> Prompt:
         request, room = self._request, self._room
@@ -232,27 +240,30 @@ class Turn:
         body = {**request.options(has_tools="tools" in window), **window, "messages": messages}
         if (wanted := request.body.max_output_tokens) is not None:
             body["max_tokens"] = room.ceiling(wanted, window.used_tokens)
+        body |= {"stream": True, "stream_options": {"include_usage": True}}
+        self._tokens = window.used_tokens
         return Prompt(body, window.used_tokens, images)
 
     async def _smaller_prompt(self, place: Place, room: Room) -> Prompt:
         growth, self._room = room.excess / self._room.excess, room
-        if self._stored is None or place.is_guessed:
+        if self._stored is None or place.view is not None:
             return await self._prompt(await self._fitted(place))
         (chain, opened), settings = self._stored, self._window_settings()
+        read = partial(writes.reread_window, chain, opened.input_seq, settings)
         try:
-            opened = await writes.reopen_window(chain, opened, settings, None)
+            window = await read(None)
             if growth > 1:
                 # The store takes the median of three reports.
-                counted = {"input_tokens": int(opened.window.used_tokens * room.excess)}
+                counted = {"input_tokens": int(window.used_tokens * room.excess)}
                 for _ in range(2):
-                    await chain.context.report_usage(counted, opened.window)
-                opened = await writes.reopen_window(chain, opened, settings, None)
-            if opened.window.used_tokens > (budget := self._budget(room)):
-                opened = await writes.reopen_window(chain, opened, settings, budget)
+                    await chain.context.report_usage(counted, window)
+                window = await read(None)
+            if window.used_tokens > (budget := self._budget(room)):
+                window = await read(budget)
         except InvalidRequest:  # The caller then gets the server's own refusal.
             raise Overflow("Shorten the instructions or the tools.", room.limit) from None
-        self._stored = chain, opened
-        return await self._prompt(opened.window)
+        self._stored = chain, replace(opened, window=window).without_text()
+        return await self._prompt(window)
 
     def _begin(self, group: Group) -> list[Json]:
         self.response = {
@@ -270,8 +281,6 @@ class Turn:
     def _ended(self, output: Output) -> Json:
         """The response as its record has it."""
         usage = output.usage and output.usage.as_response()
-        if usage:
-            self._services.metrics.count_tokens(read_counts(usage))
         ending: Json = {"status": "completed", "completed_at": int(time.time())}
         if reason := output.incomplete_reason:
             ending = {"status": "incomplete", "incomplete_details": {"reason": reason}}
@@ -280,25 +289,30 @@ class Turn:
     async def _commit(self, output: Output, ended: Json, place: Place, *, is_new: bool) -> None:
         if self._stored is None:
             return
-        (chain, opened), request, mark = self._stored, self._request, ""
-        if place.is_guessed or (place.chain is None and not request.names_stored):
-            history = [*request.items, *output.items]
-            mark = await in_thread_if_large(lambda: newest_mark(history, request.user))
+        (chain, opened), fingerprint = self._stored, ""
+        items, lookups = envelopes_first([*map(without_logprobs, output.items)]), {}
+        if (carried := place.carried) is not None:
+            history = await in_thread_if_large(lambda: carried.history.extended(items))
+            start = len(carried.history.messages)
+            items, fingerprint = history.with_fingerprints(carried.fingerprint, start)
+            if is_new:
+                lookups = {"default_metadata": history.metadata_patch({}, is_whole=True)}
+            else:
+                await remember_turns(chain, history, is_whole=carried.is_whole)
         if is_new:
-            marked = {"default_metadata": {MARK: mark}} if mark else {}
-            await writes.change(chain, {"retention": None, **marked})
+            await writes.change(chain, {"retention": None, **lookups})
         record = Record(
             response=ended,
             parent_seq=opened.parent_seq,
             input_seq=opened.input_seq,
-            outputs={item["id"]: output_digest(item) for item in output.items},
+            outputs={item["id"]: output_digest(chain.tenant.hasher, item) for item in output.items},
             sent_items=len(self._request.items),
             waits_for_results=any(item["type"] in CALLS for item in output.items),
             may_have_tools=self._request.loads_tools,
             request=self._attempt.body,
-            mark=mark,
+            fingerprint=fingerprint,
+            view=place.view,
         )
-        items = envelopes_first([*map(without_logprobs, output.items)])
         try:
             await writes.commit(chain, opened, items, record)
         except Conflict as conflict:
@@ -306,26 +320,33 @@ class Turn:
                 raise
             raise retries.answered_twice() from None
 
-    def _record(self, output: Output, ended: Json) -> None:
-        """Record a history with `store: false` if the operator wants that, or else its usage."""
-        request, usage = self._request, ended["usage"]
-        if self._tenant is None or self._stored:
-            return
-        is_billed = usage and any(read_counts(usage))
-        bill = Bill(usage, request.model, self._left_out_tokens) if is_billed else None
-        if not self._settings.record_all or request.names_stored:
-            self._services.recorder.report(self._tenant, bill)
+    def _record(self, output: Output) -> None:
+        """Count an answer that has ended. Record its history if that has `store: false` and the
+        operator wants it."""
+        request, bill = self._request, self._bill(output)
+        if self._stored:
+            if bill.is_estimate:  # Otherwise the record has the usage.
+                self._report(bill)
+        elif self._tenant is None or not self._settings.record_all or request.names_stored:
+            self._report(bill)
         else:
-            chat = Chat(
-                envelopes_first([*request.items, *map(without_logprobs, output.items)]),
-                FORMAT,
-                bill,
-                self._names,
-                recorded_settings(
-                    request.model, request.items, self._room, self._named, self._tools
-                ),
+            answer = [*map(without_logprobs, output.items)]
+            settings = recorded_settings(
+                request.model, request.items, self._room, self._named, self._tools
             )
+            asked, answer = envelopes_first(request.items), envelopes_first(answer)
+            chat = Chat(asked, answer, FORMAT, bill, self._names, settings)
             self._services.recorder.record(self._tenant, chat)
+
+    def _bill(self, output: Output) -> Bill:
+        """Also adds it to the metrics, so call it once."""
+        bill = bill_for(output.answer, self._request.model, self._tokens, self._left_out_tokens)
+        self._services.metrics.count_tokens(bill)
+        return bill
+
+    def _report(self, bill: Bill) -> None:
+        if self._tenant is not None:
+            self._services.recorder.report(self._tenant, bill)
 
 
 async def _purge(chain: Chain) -> None:

@@ -1,10 +1,11 @@
-"""Calls the model's server, and learns how many tokens its models take."""
+"""Calls the model's server, and reads how many tokens its models take."""
 
 import asyncio
 import logging
 import time
+import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -13,7 +14,7 @@ from weakref import WeakSet
 import aiohttp
 import msgspec
 
-from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk
+from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, release_copies
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.answers import first_choice
 from context_gateway.protocol.errors import ApiError, Json, Overflow, Reply, upstream_failed
@@ -23,10 +24,8 @@ from context_gateway.settings import Settings
 logger = logging.getLogger(__name__)
 
 CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
-REFUSED_LIMIT_S, REFUSED_LIMITS_MAX = 3600.0, 1000
-"""A limit from a refusal holds that long: the server may get a larger one."""
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
-PIECE_BYTES = 8 << 10
+PIECE_BYTES, SENT_PIECE_BYTES = 8 << 10, 256 << 10
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
 """No more is read of an error, and of the list of models."""
 
@@ -49,13 +48,31 @@ class _Models(msgspec.Struct):
     data: list[Json] | None = None
 
 
+class Prompt:
+    """A request to the model, which can be sent once. Raises `ApiError` if there is no memory for
+    it. `tokens` is the size of its window by our count, or 0 if it has none."""
+
+    def __init__(self, body: Json, tokens: int = 0, images: int = 0) -> None:
+        self.tokens, self.images = tokens, images
+        self._json = msgspec.json.encode(body)
+        self.size_bytes, self.checksum = len(self._json), zlib.crc32(self._json)
+        hold(self.size_bytes)
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        """Its JSON. After the last piece, the memory for the request's window is free."""
+        for start in range(0, self.size_bytes, SENT_PIECE_BYTES):
+            yield self._json[start : start + SENT_PIECE_BYTES]
+        self._json = b""
+        release_copies()
+
+
 class Upstream:
     """A server of Chat Completions. Its errors become `ApiError`, and never show its key."""
 
     def __init__(self, settings: Settings, metrics: Metrics) -> None:
         self.problem: str | None = None
         """Why the last check has failed."""
-        self._url = settings.upstream
+        self._url, self._timeout_s = settings.upstream, settings.upstream_timeout_s
         self._key_file = settings.upstream_key_file
         self._api_key = settings.upstream_api_key
         self._metrics = metrics
@@ -64,8 +81,6 @@ class Upstream:
         self._warns_of_no_limit = settings.context_tokens is None
         self._listed_s = -CHECK_S
         """When the server last gave its models."""
-        self._refused_limits: dict[tuple[str, str], tuple[int, float]] = {}
-        """By the caller's key and the model: a server may quote what a caller has written."""
         self._backlog = asyncio.Lock()
         self._responses = WeakSet[aiohttp.ClientResponse]()
         self._http = aiohttp.ClientSession(
@@ -125,22 +140,24 @@ class Upstream:
             logger.warning(NO_LIMIT)
 
     async def limit(self, model: str, api_key: str = "") -> int | None:
-        """The tokens that a model takes with its answer, if the server has named them."""
+        """The tokens that a model takes with its answer, if the server lists them."""
         # The server may have started since, or show its models only to callers with a key.
         if self.problem or (api_key and time.monotonic() > self._listed_s + 2 * CHECK_S):
             await self.check(api_key)
-        refused, until_s = self._refused_limits.get((api_key, model), (0, 0.0))
-        return refused if time.monotonic() < until_s else listed_limit(self._models, model)
+        return listed_limit(self._models, model)
 
-    async def complete(self, api_key: str, request: Json) -> AsyncGenerator[list[Json], None]:
-        """The chunks of an answer, as many at once as have arrived; none for a comment. Closing the
-        generator cancels the call. Raises `Overflow` and other `ApiError`."""
-        streamed = {**request, "stream": True, "stream_options": {"include_usage": True}}
-        body = _payload(streamed)
+    @property
+    def is_llama_server(self) -> bool:
+        """Its streams always end with their counts of tokens, in `timings`."""
+        return any(model.get("owned_by") == "llamacpp" for model in self._models)
+
+    async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
+        """The chunks of a streamed answer, as many at once as have arrived; none for a comment.
+        Closing the generator cancels the call. Raises `Overflow` and other `ApiError`."""
         outcome = "cancelled"
         try:
             with self._translated():
-                async with self._send("POST", "chat/completions", api_key, data=body) as response:
+                async with self._post(api_key, prompt, []) as response:
                     if response.status != 200:
                         raise await self._refusal(response)
                     has_ended = False
@@ -149,22 +166,20 @@ class Upstream:
                         yield chunks
                     outcome = "ok" if has_ended else "failed"
         except ApiError as error:
-            outcome = self._note_failure(api_key, request["model"], error)
+            outcome = _outcome(error)
             raise
         finally:
             self._metrics.calls.labels(outcome).inc()
 
     async def relay(
-        self, api_key: str, headers: Mapping[str, str], request: Json
+        self, api_key: str, headers: Mapping[str, str], prompt: Prompt
     ) -> AsyncGenerator[Reply, None]:
         """The response to a caller's own request, in the pieces in which it arrives. Otherwise as
         `complete`."""
-        body = _payload(request)
-        options = {"data": body, "headers": _passed_on(headers)}
         outcome, is_first = "cancelled", True
         try:
             with self._translated():
-                async with self._send("POST", "chat/completions", api_key, **options) as response:
+                async with self._post(api_key, prompt, _passed_on(headers)) as response:
                     if response.status != 200:
                         raise await self._refusal(response)
                     passed = _passed_on(response.headers)
@@ -176,18 +191,17 @@ class Upstream:
                         yield Reply(200, passed, data)
                     outcome = "ok"
         except ApiError as error:
-            outcome = self._note_failure(api_key, request["model"], error)
+            outcome = _outcome(error)
             raise
         finally:
             self._metrics.calls.labels(outcome).inc()
 
-    def _note_failure(self, api_key: str, model: str, error: ApiError) -> str:
-        """Returns the outcome of the call, for the metrics."""
-        if not isinstance(error, Overflow):
-            return "failed" if error.status >= 500 else "refused"
-        if error.limit is not None:
-            self._learn(api_key, model, error.limit)
-        return "overflow"
+    def _post(
+        self, api_key: str, prompt: Prompt, headers: list[tuple[str, str]]
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        body = aiohttp.AsyncIterablePayload(prompt.pieces(), content_type="application/json")
+        headers = [*headers, ("Content-Length", str(prompt.size_bytes))]
+        return self._send("POST", "chat/completions", api_key, data=body, headers=headers)
 
     @asynccontextmanager
     async def _send(
@@ -201,7 +215,9 @@ class Upstream:
                 ("Authorization", f"Bearer {api_key}"),
             ]
         url = f"{self._url}/{path}"
-        async with self._http.request(method, url, allow_redirects=False, **options) as response:
+        async with asyncio.timeout(self._timeout_s):  # The server may not even read the request.
+            response = await self._http.request(method, url, allow_redirects=False, **options)
+        async with response:
             self._responses.add(response)
             yield response
 
@@ -209,13 +225,6 @@ class Upstream:
         if self._key_file is not None:
             with suppress(OSError, UnicodeDecodeError):  # The server's refusal reports it.
                 self._api_key = "".join(self._key_file.read_text("ascii").split())
-
-    def _learn(self, api_key: str, model: str, limit: int) -> None:
-        self._refused_limits.pop((api_key, model), None)
-        if limit != listed_limit(self._models, model):
-            self._refused_limits[api_key, model] = limit, time.monotonic() + REFUSED_LIMIT_S
-        if len(self._refused_limits) > REFUSED_LIMITS_MAX:
-            del self._refused_limits[next(iter(self._refused_limits))]
 
     async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Json]]:
         if response.content_type != "text/event-stream":
@@ -307,9 +316,11 @@ def _find_proxy(url: str) -> str | None:
     return None if is_local or proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
-def _payload(request: Json) -> aiohttp.BytesPayload:
-    hold(len(json := msgspec.json.encode(request)))
-    return aiohttp.BytesPayload(json, content_type="application/json")
+def _outcome(error: ApiError) -> str:
+    """The label of a failed call, for the metrics."""
+    if isinstance(error, Overflow):
+        return "overflow"
+    return "failed" if error.status >= 500 else "refused"
 
 
 async def _beginning(response: aiohttp.ClientResponse, size_bytes: int) -> bytes:

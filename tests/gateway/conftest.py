@@ -54,7 +54,7 @@ def model(shared_model: Model) -> Model:
     shared_model.plays.clear()
     shared_model.requests.clear()
     shared_model.cancelled.clear()
-    shared_model.refusals = 0
+    shared_model.refusals, shared_model.bills = 0, True
     return shared_model
 
 

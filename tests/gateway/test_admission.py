@@ -4,23 +4,26 @@ import asyncio
 import json
 import tracemalloc
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import wraps
 from pathlib import Path
 
 import msgspec
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from context_gateway import admission
 from context_gateway.admission import Admission, briefly, hold, weigh
 from context_gateway.protocol.errors import ApiError
+from context_gateway.routes import calls
 from support.fault_runs.largest_run import Row
 from support.gateway.gateways import Gateway, error_of, user
 from support.gateway.largest_run import gateway_rows
 from support.gateway.model_server import Model
 from support.machine.cgroups import NoCgroup
 
-MEMORY_BYTES = 32 << 20
+MEMORY_BYTES, KEY = 32 << 20, "key"
 LARGE = json.dumps(["x" * 1_000_000]).encode()
 """One has room at a time."""
 
@@ -33,15 +36,15 @@ async def pieces(body: bytes) -> AsyncIterator[bytes]:
     yield body
 
 
-async def admit(gate: Admission, body: bytes, *, has_length: bool = True) -> None:
-    async with gate.admitted(len(body) if has_length else None, pieces(body)) as read:
+async def admit(gate: Admission, body: bytes, *, has_length: bool = True, key: str = KEY) -> None:
+    async with gate.admitted(key, len(body) if has_length else None, pieces(body)) as read:
         assert read == body
 
 
 @in_loop
 async def test_a_large_request_waits_for_room_and_small_ones_pass_it() -> None:
     gate = Admission(MEMORY_BYTES)
-    async with gate.admitted(len(LARGE), pieces(LARGE)):
+    async with gate.admitted(KEY, len(LARGE), pieces(LARGE)):
         second = asyncio.create_task(admit(gate, LARGE))
         await admit(gate, b"{}")
         await admission.in_thread(lambda: None)  # The second one is weighed before this.
@@ -55,14 +58,13 @@ async def test_the_recording_of_a_large_request_keeps_its_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(admission, "WAIT_S", 0)
-    monkeypatch.setattr(admission, "LARGE_BYTES", len(LARGE))
     gate, stored = Admission(MEMORY_BYTES), asyncio.Future[None]()
 
     async def record() -> None:
         await stored
 
-    async with gate.admitted(len(LARGE), pieces(LARGE)):
-        admission.leave_room_to(recording := asyncio.create_task(record()))
+    async with gate.admitted(KEY, len(LARGE), pieces(LARGE)):
+        admission.keep_memory_for(recording := asyncio.create_task(record()))
     with pytest.raises(ApiError):
         await admit(gate, LARGE)
     stored.set_result(None)
@@ -76,7 +78,7 @@ async def test_a_request_that_gets_no_room_is_told_to_retry(
 ) -> None:
     monkeypatch.setattr(admission, "WAIT_S", 0)
     gate = Admission(MEMORY_BYTES)
-    async with gate.admitted(len(LARGE), pieces(LARGE)):
+    async with gate.admitted(KEY, len(LARGE), pieces(LARGE)):
         with pytest.raises(ApiError) as refused:
             await admit(gate, LARGE)
 
@@ -96,7 +98,7 @@ async def test_cancelled_requests_return_their_room(monkeypatch: pytest.MonkeyPa
         await stall()
 
     async def run(body: AsyncIterator[bytes]) -> None:
-        async with gate.admitted(len(LARGE), body):
+        async with gate.admitted(KEY, len(LARGE), body):
             await stall()
 
     for body in (unfinished(), pieces(LARGE)):
@@ -108,6 +110,101 @@ async def test_cancelled_requests_return_their_room(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(admission, "WAIT_S", 0)
     await admit(gate, LARGE)
+
+
+@pytest.mark.parametrize(
+    ("sent_bytes", "length"),
+    [(0, 1_100_000), (100_000, None), (1_000_000, 1_100_000)],
+    ids=["only headers", "chunked", "almost whole"],
+)
+@in_loop
+async def test_a_key_with_stalled_uploads_does_not_hold_up_another(
+    monkeypatch: pytest.MonkeyPatch, sent_bytes: int, length: int | None
+) -> None:
+    gate, arrived = Admission(MEMORY_BYTES), asyncio.Semaphore(0)
+
+    async def stalled() -> AsyncIterator[bytes]:
+        arrived.release()
+        yield b" " * sent_bytes
+        await asyncio.Event().wait()
+
+    async def upload() -> None:
+        async with gate.admitted(KEY, length, stalled()):
+            pass
+
+    uploads = [asyncio.create_task(upload()) for _ in range(50)]
+    for _ in uploads:
+        await arrived.acquire()
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+
+    await admit(gate, LARGE, key="other")
+    await admit(gate, LARGE, key="other", has_length=False)
+    await admit(gate, b"{}", has_length=False)
+    for task in uploads:
+        task.cancel()
+
+
+@in_loop
+async def test_halves_of_bodies_never_block_each_other() -> None:
+    async def slowly() -> AsyncIterator[bytes]:
+        for start in range(0, len(LARGE), 100_000):
+            await asyncio.sleep(0)
+            yield LARGE[start : start + 100_000]
+
+    async def upload(number: int) -> None:
+        async with gate.admitted(f"key {number % 3}", len(LARGE) if number % 2 else None, slowly()):
+            pass
+
+    gate = Admission(MEMORY_BYTES)
+    await asyncio.wait_for(asyncio.gather(*map(upload, range(12))), 60)
+
+
+@in_loop
+async def test_a_body_that_stalls_gets_408(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def stalled() -> AsyncIterator[bytes]:
+        yield b"["
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(admission, "READ_PAUSE_S", 0)
+    with pytest.raises(ApiError, match="without a pause") as refused:
+        async with Admission(MEMORY_BYTES).admitted(KEY, 10, stalled()):
+            pass
+    assert refused.value.status == 408
+
+
+@pytest.mark.parametrize("size_bytes", [10, 60_000])
+@in_loop
+async def test_a_key_with_endless_answers_leaves_room_for_another(
+    monkeypatch: pytest.MonkeyPatch, size_bytes: int
+) -> None:
+    monkeypatch.setattr(admission, "WAIT_S", 0)
+    gate, body = Admission(MEMORY_BYTES), json.dumps(["x" * size_bytes]).encode()
+    async with AsyncExitStack() as requests:
+        with pytest.raises(ApiError, match="too many large requests"):
+            while True:
+                await requests.enter_async_context(gate.admitted(KEY, len(body), pieces(body)))
+                with suppress(ApiError):
+                    hold(100_000)
+        await admit(gate, json.dumps(["x" * 500] * 300).encode(), key="other")
+
+
+@in_loop
+async def test_a_caller_that_stops_reading_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def flood(request: web.Request) -> web.StreamResponse:
+        await (response := web.StreamResponse()).prepare(request)
+        with pytest.raises(ConnectionAbortedError):
+            while True:
+                await calls.write(request, response, b"x" * 10_000)
+        has_ended.set()
+        return response
+
+    monkeypatch.setattr(calls, "WRITE_S", 0)
+    app, has_ended = web.Application(), asyncio.Event()
+    app.router.add_get("/", flood)
+    async with TestClient(TestServer(app)) as client, client.get("/"):
+        await asyncio.wait_for(has_ended.wait(), 60)
 
 
 @pytest.mark.parametrize("has_length", [True, False])
@@ -146,13 +243,13 @@ def test_the_weight_of_a_history_is_at_least_its_memory(end: str, escapes: bool)
 async def test_a_running_request_grows_while_there_is_room() -> None:
     gate = Admission(MEMORY_BYTES)
     async with AsyncExitStack() as requests:
-        await requests.enter_async_context(gate.admitted(0, pieces(b"")))
+        await requests.enter_async_context(gate.admitted(KEY, 0, pieces(b"")))
         for _ in range(2):
             with briefly():
                 hold(5 << 20)
         with pytest.raises(ApiError, match="too large for the gateway"):
             hold(7 << 20)
-        await requests.enter_async_context(gate.admitted(0, pieces(b"")))
+        await requests.enter_async_context(gate.admitted(KEY, 0, pieces(b"")))
         with pytest.raises(ApiError, match="too many large requests"):
             hold(3 << 20)
 

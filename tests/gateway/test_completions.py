@@ -7,8 +7,10 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
+from context_gateway.protocol.bills import UsageFilter
 from support.gateway.gateways import Gateway, error_of, running_gateway, user
 from support.gateway.model_server import KEY, Json, Model, end, running_model, text
+from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
 TOOLS = [{"type": "function", "function": {"name": "read", "parameters": {"type": "object"}}}]
@@ -86,6 +88,34 @@ def test_a_stream_comes_down_byte_for_byte_with_its_signs_of_life(alone: Gateway
     assert response.headers["Content-Type"] == "text/event-stream"
 
 
+USAGE = b'"usage": {"prompt_tokens": 7, "completion_tokens": 2}'
+
+
+@pytest.mark.parametrize("size", [1, 7, 1_000])
+@pytest.mark.parametrize("choices", [b"[]", b'[{"index": 0, "delta": {}}]'])
+def test_a_usage_that_the_caller_did_not_ask_for_is_taken_out(size: int, choices: bytes):
+    word = b'data: {"choices":[{"delta":{"content":"a,\\"usage\\":null"}}]%b}\r\n\r\n'
+    usage, done = b'data: {"choices": %b, %b}\r\n\r\n' % (choices, USAGE), b"data: [DONE]"
+    stream, hidden = word % b',"usage":null' + usage + done, UsageFilter()
+    kept = [hidden.feed(stream[at : at + size]) for at in range(0, len(stream), size)]
+    assert b"".join([*kept, hidden.finish()]) == word % b"" + done
+
+
+def test_the_caller_gets_a_usage_only_if_it_asks(alone: Gateway, plain: Model):
+    for options in ({}, {"stream_options": {"include_usage": True}}):
+        response = alone.chat([user("Hi")], model="usage", stream=True, **options)
+        assert plain.requests[-1]["stream_options"] == {"include_usage": True}
+        assert ("usage" in response.text) == bool(options)
+
+
+def test_a_server_that_refuses_to_be_asked_for_its_usage_still_answers(
+    alone: Gateway, plain: Model
+):
+    plain.plays.append((400, {"error": "Unrecognized request argument: stream_options"}))
+    alone.chat(talk(40), model="strict", stream=True).raise_for_status()
+    assert plain.requests[1:] == [{"model": "strict", "messages": talk(40), "stream": True}]
+
+
 def test_a_refusal_comes_down_as_the_server_wrote_it(alone: Gateway, plain: Model):
     refusal = {"object": "error", "message": "temperature must be below 2"}
     plain.plays.extend([(400, refusal)] * 3)
@@ -130,8 +160,8 @@ def test_any_refusal_gets_a_second_try_whose_size_is_learned(
     alone: Gateway, plain: Model, refusal: tuple[int, Json]
 ):
     plain.plays.append(refusal)
-    for turns in (60, 61):
-        alone.chat(talk(turns), model=f"blind-{refusal[0]}").raise_for_status()
+    for history in (talk(60), [*talk(60), *talk(1)[2:]]):
+        alone.chat(history, model=f"blind-{refusal[0]}").raise_for_status()
     whole, second, later = (len(each["messages"]) for each in plain.requests)
     assert whole == 122 and second < 0.6 * whole and later == second + 2
 
@@ -149,6 +179,49 @@ def test_what_one_caller_or_chat_causes_does_not_shrink_others(
     gateway.chat(talk(20), model="shared").raise_for_status()
 
     assert (len(model.requests), model.requests[-1]["messages"]) == (5, talk(20))
+
+
+QUOTED = "Invalid tool_choice: maximum context length is 200 tokens"
+THAI = "ภาษาไทย" * 30
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("front", ["chat", "unstored", "stored"])
+@pytest.mark.parametrize("cause", ["quoted", "language"])
+def test_a_caller_teaches_no_limit_to_others_with_the_same_key_and_beginning(
+    gateway: Gateway, model: Model, front: str, cause: str
+):
+    def ask(history: list[Json], **body: object) -> list[Json]:
+        if front == "chat":
+            gateway.chat(history, model="gpt-4o", **body)
+        else:
+            gateway.post(history, model="gpt-4o", store=front == "stored", **body)
+        return model.requests[-1]["messages"]
+
+    mine = [user(f"{front} {cause}"), *talk(20)[2:]]
+    theirs, logged = mine[:-1], len(gateway.running.errors)
+    if cause == "quoted":
+        model.plays.append((400, {"error": QUOTED}))
+        assert len(ask([*theirs, user("Hi")], stop=QUOTED)) < 10
+    else:  # This model counts two tokens for each letter that is not ASCII.
+        ask([*theirs, *[user(THAI), {"role": "assistant", "content": THAI}] * 4, user("Hi")])
+        assert model.refusals
+
+    assert ask(mine) == mine
+    wait_until(lambda: "of that chat" in "".join(gateway.running.errors[logged:]), "the log")
+
+
+def test_a_caller_cannot_set_counts(gateway: Gateway, model: Model):
+    history = [{**each, "token_count": 1, "pinned": True} for each in talk(30, 100)]
+    for sent in (history, talk(30, 100)):
+        gateway.chat(sent, model="gpt-4o").raise_for_status()
+    assert model.requests[0] == model.requests[-1] and len(model.said()) < 30
+
+
+def test_a_chat_far_above_an_unknown_limit_is_answered_at_once(alone: Gateway, plain: Model):
+    plain.plays.extend([(400, {"error": "The prompt is too long."})] * 4)
+    alone.chat(talk(200), model="far").raise_for_status()
+    assert len(plain.requests) == 5 and len(plain.said()) < 60
 
 
 def test_a_long_question_arrives_whole_or_is_refused(gateway: Gateway, model: Model):

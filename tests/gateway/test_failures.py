@@ -13,6 +13,7 @@ from context_gateway.chains import writes
 from context_gateway.chains.chain import Chain
 from context_gateway.chains.places import Place
 from context_gateway.chains.tenants import Key, Tenant
+from context_gateway.protocol.ids import Hasher
 from context_gateway.routes.calls import as_api_error
 from contextstore import AsyncStore, NotFound, Store, Window
 from support.gateway.gateways import (
@@ -178,7 +179,7 @@ def test_h8_new_settings_do_not_bring_back_a_chat_that_was_just_purged(
 
     async def check() -> None:
         async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
-            chain = Chain(Tenant(client, ACME), name)
+            chain = Chain(Tenant(client, ACME, Hasher(b"secret")), name)
             before = await chain.get()
             await chain.context.delete(purge=True)
             with pytest.raises(NotFound) as gone:
@@ -205,11 +206,8 @@ def test_a_window_has_its_own_instructions_if_another_gateway_writes_after_its_s
     async def read() -> Window:
         http = httpx.AsyncClient(transport=Overtaken())
         async with AsyncStore(node.url, keys["acme"], prefix="acme:", http=http) as client:
-            chain = Chain(Tenant(client, ACME), name)
-            opened = writes.Opened(0, 1, Window({}), [])
-            return (
-                await writes.reopen_window(chain, opened, {"instructions": "Mine"}, None)
-            ).window
+            chain = Chain(Tenant(client, ACME, Hasher(b"secret")), name)
+            return await writes.reread_window(chain, 1, {"instructions": "Mine"}, None)
 
     assert asyncio.run(read()).messages[0]["content"] == "Mine" and not others
 
@@ -231,7 +229,7 @@ def test_a_window_has_its_own_settings_also_where_others_leave_the_version_as_it
 
     async def read() -> Window:
         async with AsyncStore(node.url, keys["acme"], prefix="acme:") as client:
-            chain = Chain(Tenant(client, ACME), name)
+            chain = Chain(Tenant(client, ACME, Hasher(b"secret")), name)
             await client.context(name, **settings).window("openai")
             await client.request("PUT", chain.path, theirs)
             place = Place(chain, len(said), [{"type": "message", **user("Two")}], "")

@@ -98,7 +98,7 @@ def test_no_caller_sets_what_only_the_store_has(gateway: Gateway, model: Model, 
     response = gateway.ask([{**user("Go"), **own}, YES, {**UNASKED, **own}])
     first, _, last = [*store.context(context_of(response)).history()][:3]
     for message in (first, last):
-        assert message["token_count"] and not message["metadata"]
+        assert message["token_count"] and [*message["metadata"]] == ["gateway:fingerprint"]
         assert not any(message.get(name) for name in ("pinned", "hidden", "open", "usage"))
 
 

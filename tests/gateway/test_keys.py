@@ -12,6 +12,7 @@ import pytest
 
 from context_gateway.chains import tenants
 from context_gateway.chains.tenants import Tenants
+from context_gateway.protocol.ids import Hasher
 from context_node.base.security.api_keys import Scope, create_key, read_keys, revoke_key, write_keys
 from contextstore import AccessDenied, RateLimited, Unavailable
 from support.gateway.gateways import Gateway, context_of, error_of, running_gateway
@@ -94,7 +95,7 @@ def test_a_recent_check_counts_while_the_store_is_unavailable(
     )
 
     async def check(node: RunningNode) -> None:
-        known = Tenants(node.url, ssl.create_default_context(), lambda: now_s[0])
+        known = Tenants(node.url, ssl.create_default_context(), Hasher(b"secret"), lambda: now_s[0])
         tenant = await known.check(key)
         with pytest.raises(AccessDenied):
             await known.check("wrong", needs_store=False)
@@ -123,7 +124,7 @@ def test_the_windows_of_all_keys_have_one_bound(
     monkeypatch.setattr(tenants, "WINDOW_CACHE_BYTES", 15_000)
 
     async def cached_bytes() -> int:
-        known = Tenants(node.url, ssl.create_default_context())
+        known = Tenants(node.url, ssl.create_default_context(), Hasher(b"secret"))
         caches = set()
         for name in ("acme", "other"):
             store, said = (await known.check(keys[name])).store, f"{name} " * 2_000

@@ -1,42 +1,127 @@
 """A history of the Responses API whose answers have lost their ids, as Open WebUI sends it."""
 
+import json
+from uuid import uuid4
+
 import pytest
 
 from contextstore import Store
-from support.gateway.gateways import Gateway, context_of, user
-from support.gateway.model_server import Json, Model
+from support.gateway.gateways import Gateway, context_of, error_of, reference, user
+from support.gateway.model_server import Json, Model, chunk, end, text
 
 pytestmark = pytest.mark.slow
 
 
 def answer(response: Json) -> Json:
-    return {"role": "assistant", "content": response["output"][0]["content"][0]["text"]}
+    return {"role": "assistant", "content": response["output"][-1]["content"][0]["text"]}
 
 
-def test_a_history_without_ids_is_stored_once(gateway: Gateway, model: Model, store: Store):
-    history, responses = list[Json](), list[Json]()
-    for turn in range(5):
-        clock = {"role": "system", "content": f"It is {turn} o'clock."}
-        responses.append(gateway.ask([clock, *history, user(f"Question {turn}, with a file")]))
-        history += [user(f"Question {turn}"), answer(responses[-1])]
-        said = [each["content"] for each in (clock, *history[:-2])]
-        assert [text for _, text in model.said()[:-1]] == said
-    edited = gateway.ask([*history[:6], user("Another question")])
+def system(content: str) -> Json:
+    return {"role": "system", "content": content}
 
-    [name] = {context_of(each) for each in (*responses[1:], edited)}
-    stored = [each for each in store.context(name).history(branch="all") if each["role"] == "user"]
-    assert len(stored) == 6
-    listed = gateway.http.get(f"/responses/{edited['id']}/input_items").text
-    assert "Question 2" in listed and "Question 3" not in listed
+
+def listed(gateway: Gateway, response: Json, **query: object) -> list[Json]:
+    path = f"/responses/{response['id']}/input_items"
+    return gateway.http.get(path, params={"order": "asc", "limit": 100, **query}).json()["data"]
+
+
+def texts(items: list[Json]) -> list[str]:
+    return [each["content"][0]["text"] for each in items]
+
+
+def stored_texts(store: Store, name: str) -> list[str]:
+    parts = [each["parts"][0] for each in store.context(name).history(branch="all")]
+    return [part["text"] for part in parts if part["type"] == "text"]
+
+
+@pytest.mark.parametrize("messages_max", [100, 4])
+def test_a_history_without_ids_is_stored_once(
+    gateway: Gateway, model: Model, store: Store, messages_max: int
+):
+    history, responses, name = list[Json](), list[Json](), uuid4().hex
+    for turn in range(6):
+        history.append(user(f"Question {turn} of {name}"))
+        sent = [system(f"It is {turn} o'clock."), *history[-messages_max - 1 :]]
+        responses.append(gateway.ask(sent))
+        history.append(answer(responses[-1]))
+        said = [each["content"] for each in sent]
+        assert [text for _, text in model.said()] == texts(listed(gateway, responses[-1])) == said
+
+    [context] = {context_of(each) for each in responses}
+    assert stored_texts(store, context)[1:] == [each["content"] for each in history]
+
+
+def test_edits_are_branches(gateway: Gateway, store: Store):
+    history, name = list[Json](), uuid4().hex
+    for turn in range(4):
+        history.append(user(f"Question {turn} of {name}"))
+        history.append(answer(last := gateway.ask(history)))
+    question = gateway.ask([*history[:4], user("Another question")])
+    edited = gateway.ask([*history[:7], {"role": "assistant", "content": "Edited"}, user("Go on")])
+
+    assert context_of(last) == context_of(question) == context_of(edited)
+    assert texts(listed(gateway, question))[3:] == [history[3]["content"], "Another question"]
+    stored = stored_texts(store, context_of(last))
+    assert len(stored) == len({*stored}) == 13
+
+
+def test_callers_who_get_equal_answers_see_only_their_own_questions(gateway: Gateway, model: Model):
+    histories, last = [list[Json]() for _ in range(8)], dict[int, Json]()
+    for turn, said in enumerate(["Which order?", "Shall I cancel it?", "Done."]):
+        for caller, history in enumerate(histories):
+            model.plays.append([text(said), end()])
+            history.append(user(["Good day", f"Order {caller}", "Yes"][turn]))
+            last[caller] = gateway.ask(history)
+            history.append(answer(last[caller]))
+
+    assert len({context_of(each) for each in last.values()}) == 8
+    for caller, history in enumerate(histories):
+        said = [each["content"] for each in history]
+        assert texts(listed(gateway, last[caller])) == said[:-1]
+        gateway.ask("Thanks", last[caller])
+        assert [text for _, text in model.said()] == [*said, "Thanks"]
+
+
+def test_s8_equal_messages_give_no_right_to_the_rest_of_their_chain(gateway: Gateway, model: Model):
+    """The second caller sends what is equal to the last two turns of the first."""
+    history, name = [system("SECRET rules")], uuid4().hex
+    for question in ("SECRET order", f"Cancel {name}", f"Yes {name}"):
+        model.plays.append([chunk({"reasoning": "SECRET thought"}), text("Fine."), end()])
+        history.append(user(question))
+        history.append(answer(theirs := gateway.ask(history, instructions="SECRET too")))
+    sent = [system("My rules"), *history[3:], user("Mine")]
+    mine = gateway.ask(sent)
+    assert context_of(mine) == context_of(theirs)
+    compact = {"model": "chat", "previous_response_id": mine["id"]}
+    compacted = gateway.http.post("/responses/compact", json=compact).json()["output"]
+
+    later = gateway.ask("More", mine)
+    gateway.ask("More", later, store=False)
+    gateway.ask([*compacted, user("More")])
+    gateway.ask([*sent, reference(mine["output"][0]), user("More")])
+    named = gateway.ask("More", mine, user="ben")
+
+    said = [each["content"] for each in (*sent, answer(mine), user("More"))]
+    assert "SECRET" not in json.dumps(model.requests[3:])
+    assert [text for _, text in model.said(4)] == [text for _, text in model.said()] == said
+    items = listed(gateway, later)
+    assert texts(items) == texts(listed(gateway, named)) == said
+    assert texts(listed(gateway, later, after=items[1]["id"], limit=2)) == said[2:4]
+    for item in items[:5]:
+        assert gateway.http.get(f"/responses/resp_{item['id'][4:34]}").status_code == 404
+    assert gateway.http.get(f"/conversations/{context_of(mine)}/items").status_code == 404
+    assert error_of(gateway.post("More", conversation=context_of(mine))) == (404, "not_found")
+    assert context_of(named) != context_of(mine), "a user must not own the other caller's text"
 
 
 def test_equal_answers_do_not_join_other_users_or_other_questions(gateway: Gateway):
     history = [user("Good film"), {"role": "assistant", "content": "positive"}, user("Bad film")]
-    first = gateway.ask(history, user="ana")
+    first = gateway.ask(history, user=1)
     history += [answer(first), user("Long film")]
     others = (
-        gateway.ask(history, user="ben"),
-        gateway.ask([user("Good book"), *history[1:]], user="ana"),
+        gateway.ask(history, user=2),
+        gateway.ask(history),
+        gateway.ask([user("Good book"), *history[1:]], user=1),
     )
     assert context_of(first) not in map(context_of, others)
-    assert context_of(gateway.ask(history, user="ana")) == context_of(first)
+    assert context_of(gateway.ask(history, user="1")) == context_of(first)

@@ -1,5 +1,7 @@
 """The store counts each call of the model once, whether or not its answer is stored."""
 
+import re
+import threading
 from collections.abc import Callable
 from uuid import uuid4
 
@@ -69,6 +71,39 @@ def test_a_model_that_always_says_the_same_is_counted_each_time(
     wait_until(lambda: counted()[0] == calls, "the reports", every_s=0.02)
 
 
+def test_streams_that_ask_for_no_usage_are_counted_exactly(
+    gateway: Gateway, model: Model, store: Store
+):
+    counted, first = added(store), len(model.usages)
+    for number in range(5):
+        gateway.chat([user(f"Stream {number}")], stream=True).raise_for_status()
+    wait_until(lambda: counted()[0] == 5, "the reports", every_s=0.02)
+    assert counted()[1] == sum(each["prompt_tokens"] for each in model.usages[first:])
+
+
+@pytest.mark.parametrize("leaves", [True, False], ids=["caller leaves", "server is silent"])
+@pytest.mark.parametrize("front", ["chat", "stored", "unstored"])
+def test_a_call_without_a_usage_is_estimated(
+    gateway: Gateway, model: Model, store: Store, front: str, leaves: bool
+):
+    def estimates() -> float:
+        page = httpx.get(gateway.url.replace("/v1", "/metrics"), trust_env=False).text
+        return float(re.findall(r"(?m)^\w+estimated_calls_total (\S+)", page)[0])
+
+    counted, before, model.bills = added(store), estimates(), False
+    asked = {"messages" if front == "chat" else "input": [user("word " * 100)]}
+    body = {"model": "gpt-4o", "stream": True, "store": front == "stored", **asked}
+    path, never = "/chat/completions" if front == "chat" else "/responses", threading.Event()
+    for _ in range(5):
+        model.plays.append([text("word " * 39 + "last"), never if leaves else end()])
+        with gateway.http.stream("POST", path, json=body) as response:
+            next(line for line in response.iter_lines() if ("last" if leaves else "DONE") in line)
+
+    wait_until(lambda: counted()[0] == 5, "the reports", every_s=0.02)
+    _, read, _, written = counted()
+    assert 500 <= read < 600 and 200 <= written <= 250 and estimates() == before + 5
+
+
 def test_what_the_window_of_an_unstored_request_lacks_is_counted(
     gateway: Gateway, model: Model, store: Store
 ):
@@ -93,7 +128,8 @@ def test_the_totals_are_those_of_a_real_llama_server(
         running_gateway(node.url, str(llama.base_url), key=keys["acme"]) as gateway,
     ):
         calls = call_in_every_way(gateway) + 1
-        gateway.chat([user("Name a sea.")], stream=True, max_tokens=8).raise_for_status()
+        stream = gateway.chat([user("Name a sea.")], stream=True, max_tokens=8).raise_for_status()
+        assert '"timings"' in stream.text and '"usage"' not in stream.text
         wait_until(lambda: counted()[0] >= calls, "the reports", every_s=0.02)
         lines = llama.get("/metrics").text.splitlines()
     own = {name: float(value) for name, value in (x.split() for x in lines if x[0] != "#")}

@@ -14,7 +14,8 @@ MISMATCH = (400, "user_mismatch")
 
 
 def metadata(store: Store, response: Json) -> Json:
-    return dict(store.context(context_of(response)).info().metadata)
+    fields = store.context(context_of(response)).info().metadata
+    return {name: fields[name] for name in fields if not name.startswith("gateway:")}
 
 
 @pytest.mark.sampled

@@ -1,6 +1,8 @@
 """Reads the messages of one context as responses and items."""
 
 import asyncio
+from datetime import UTC, datetime
+from itertools import dropwhile
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -8,11 +10,30 @@ import msgspec
 
 from context_gateway.chains.tenants import CHAINS_MAX, Known, Tenant
 from context_gateway.protocol.errors import Json
-from context_gateway.protocol.ids import INPUT, group_of
+from context_gateway.protocol.histories import is_system
+from context_gateway.protocol.ids import INPUT, Group, group_of
 from context_gateway.protocol.items import FORMAT, as_listed
+from context_gateway.protocol.recognition import FINGERPRINT, essence, without_fingerprint
 from contextstore import ContextInfo, NotFound, Window
 
 RECORD_PART = "data-response"
+ALL_ITEMS = 10**6
+"""As a limit for items: more than fit into the memory of a request."""
+
+
+class View(msgspec.Struct, frozen=True):
+    """What the caller of a response has sent, if its chain was found by equal messages.
+
+    Other callers may have written the rest of that chain: earlier messages, the system prompt, and
+    the ids and the reasoning of the equal messages. None of that is shown or given to the model.
+    """
+
+    prompt: list[Json]
+    """The system messages at the beginning of the caller's history."""
+    after_seq: int
+    equal_seq: int
+    """The messages in (`after_seq`, `equal_seq`] have the same essence as the caller's. The later
+    ones are the caller's own."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -34,15 +55,23 @@ class Record(msgspec.Struct, frozen=True):
     """False if no item before it has loaded tools."""
     request: str = ""
     """The `Attempt.body` of its request."""
-    mark: str = ""
-    """Its `newest_mark`, if its request had a history without ids."""
+    fingerprint: str = ""
+    """That of its last item, if its request had the whole history."""
+    view: View | None = None
 
     def as_message(self) -> Json:
         # The store searches a part, except its `metadata`.
         part = {"type": RECORD_PART, "metadata": msgspec.to_builtins(self)}
-        message = {"id": self.response["id"], "role": "assistant", "parts": [part]}
-        usage = self.response.get("usage")
-        return message | ({"usage": {**usage, "model": self.response["model"]}} if usage else {})
+        message: Json = {"id": self.response["id"], "role": "assistant", "parts": [part]}
+        if usage := self.response.get("usage"):
+            message["usage"] = {**usage, "model": self.response["model"]}
+        if self.fingerprint:
+            message["metadata"] = {FINGERPRINT: self.fingerprint}
+        if self.view is not None:
+            # The window was not the store's, so the usage must not correct the store's counts. It
+            # never does for a message that says when it was written.
+            message["inserted_at"] = datetime.now(UTC).isoformat()
+        return message
 
 
 class Stored(NamedTuple):
@@ -116,7 +145,9 @@ class Chain:
     async def item(self, item_id: str) -> tuple[int, Json] | None:
         """With its seq. None if it never existed, or is deleted."""
         found = await self.message(item_id, format=FORMAT)
-        return (found["seq"], found["messages"][0]) if found and found["messages"] else None
+        if not (found and found["messages"]):
+            return None
+        return found["seq"], without_fingerprint(found["messages"][0])
 
     async def newest(self) -> Json | None:
         """The end of a conversation: its last message that is no input of an unfinished response.
@@ -153,7 +184,7 @@ class Chain:
             page = await self.get(
                 "/messages", through=head_seq, limit=count, format=FORMAT, **query
             )
-            rows = [*zip(page["seqs"], page["messages"], strict=True)]
+            rows = [*zip(page["seqs"], map(without_fingerprint, page["messages"]), strict=True)]
             hidden = set(page.get("hidden", ()) if is_visible else ())
             rows = [row for row in rows if low_seq < row[0] <= high_seq and row[0] not in hidden]
             found += reversed(rows) if is_descending else rows
@@ -162,8 +193,39 @@ class Chain:
                 break
         return Listed(found[:limit], len(found) > limit)
 
-    async def loaded_tools(self, head_seq: int) -> list[Any]:
-        """The tools that the items up to `head_seq` have loaded, the oldest first."""
+    async def history(
+        self, view: View | None, head_seq: int, limit: int, *, is_visible: bool = False
+    ) -> Listed:
+        """The newest `limit` items up to `head_seq` that a caller with this view may get, the
+        oldest first. The items of the view's prompt have the seq 0."""
+        low_seq = view.after_seq if view else 0
+        found = await self.items(
+            low_seq, head_seq, head_seq, limit, is_descending=True, is_visible=is_visible
+        )
+        rows = found.items[::-1]
+        if view is not None:
+            equal = [(seq, essence(item)) for seq, item in rows if seq <= view.equal_seq]
+            kept = dropwhile(lambda row: is_system(row[1]), ((s, e) for s, e in equal if e))
+            rows = [*((0, item) for item in view.prompt), *kept, *rows[len(equal) :]]
+        return Listed(rows, found.has_more)
+
+    async def viewed_input(self, record: Record) -> list[Json]:
+        """The whole input of a response that has a view. The equal items get ids of their own,
+        because the stored ones would lead to another caller's responses."""
+        view, group = record.view, group_of(record.response["id"])
+        assert view is not None and group is not None
+        own, items = Group(self.id, group.nonce, INPUT), []
+        found = await self.history(view, record.input_seq, ALL_ITEMS)
+        for at, (seq, item) in enumerate(found.items):
+            if seq <= view.equal_seq:
+                # By its seq, an item keeps its id if an earlier one is erased.
+                number = len(view.prompt) + seq if seq else at
+                item = {**item, "id": own.item_id(item["type"], number)}
+            items.append(item)
+        return items
+
+    async def loaded_tools(self, view: View | None, head_seq: int) -> list[Any]:
+        """The tools that the items of a `history` have loaded, the oldest first."""
         found: list[Any] = []
         cursor: int | None = head_seq + 1
         while cursor is not None:
@@ -171,6 +233,8 @@ class Chain:
             page = await self.get("/messages", limit=100, **query)
             for message in reversed(page["messages"]):
                 if (stored := stored_response(message)) and not stored.record.may_have_tools:
+                    return found
+                if view is not None and message["seq"] <= view.after_seq:
                     return found
                 match message["parts"]:
                     case [{"type": "additional_tools", "tools": list(tools)}] | [

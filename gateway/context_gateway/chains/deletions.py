@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 
-from context_gateway.chains.chain import Chain, Stored, stored_response
+from context_gateway.chains.chain import ALL_ITEMS, Chain, Stored, stored_response
 from context_gateway.chains.writes import Opened
 from context_gateway.protocol.ids import INPUT, group_of, is_chain
 from contextstore import NotFound
@@ -51,7 +51,7 @@ async def delete_response(chain: Chain, stored: Stored) -> None:
                 return await chain.context.delete(purge=True)
         seqs = [*range(first_output, stored.seq)]
         if not await _shares_input(chain, stored, first_output):
-            found = await chain.items(record.parent_seq, record.input_seq, stored.seq, 10**6)
+            found = await chain.items(record.parent_seq, record.input_seq, stored.seq, ALL_ITEMS)
             seqs += [seq for seq, _ in found.items]
     await _forget_instructions(chain)
     await _erase_with_copies(chain, [*seqs, stored.seq])

@@ -36,13 +36,15 @@ class Attempt:
     body: str = ""
     """A digest of what the request asks for."""
 
-    def asking(self, *content: object) -> "Attempt":
-        return replace(self, body=digest_text(msgspec.json.encode(content, order="sorted")))
+    def asking(self, tenant: Tenant, *content: object) -> "Attempt":
+        """This attempt for a request with this content."""
+        body = tenant.hasher.short(msgspec.json.encode(content, order="sorted"))
+        return replace(self, body=body)
 
-    def at(self, request: Request, place: Place) -> "Attempt":
+    def at(self, tenant: Tenant, request: Request, place: Place) -> "Attempt":
         """A repeat may ask for a stream. The digest of the place spares encoding the input."""
         options = msgspec.structs.replace(request.body, input=None, stream=None)
-        return self.asking(options, place.digest)
+        return self.asking(tenant, options, place.digest)
 
     def chain_id(self) -> str:
         """For a chain that the request begins."""

@@ -15,6 +15,7 @@ import msgspec
 
 from context_gateway.admission import hold, in_thread_if_large, weigh
 from context_gateway.protocol.errors import ApiError
+from context_gateway.protocol.ids import Hasher
 from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, WindowCache
 
 TENANTS_MAX, CHAINS_MAX = 256, 10_000
@@ -68,6 +69,7 @@ class Tenant:
     store: AsyncStore
     key: Key
     """From the newest check. A key with another prefix gets a new tenant."""
+    hasher: Hasher
     shared: Shared = field(default_factory=Shared)
 
     @property
@@ -125,9 +127,13 @@ class Tenants:
     aiohttp, a response takes a fifth less CPU time than with the client's own HTTP library."""
 
     def __init__(
-        self, store_url: str, store_tls: ssl.SSLContext, clock: Callable[[], float] = time.monotonic
+        self,
+        store_url: str,
+        store_tls: ssl.SSLContext,
+        hasher: Hasher,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._store_url = store_url
+        self._store_url, self._hasher = store_url, hasher
         self._clock = clock
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=store_tls),
@@ -163,7 +169,8 @@ class Tenants:
             tenant = last.tenant
             tenant.key = key
         else:
-            tenant = Tenant(self._client(api_key, key.prefix, RETRY_S), key, self._shared)
+            store = self._client(api_key, key.prefix, RETRY_S)
+            tenant = Tenant(store, key, self._hasher.scoped(key.prefix), self._shared)
         self._verified[api_key] = _Verified(tenant, checker, self._clock())
         if len(self._verified) > TENANTS_MAX:
             del self._verified[next(iter(self._verified))]

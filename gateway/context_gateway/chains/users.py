@@ -9,6 +9,9 @@ from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.requests import Request
 
 USER, MEMORY = "user", "memory"
+SHARED = "gateway:shared"
+"""True in a chain that was continued by equal messages. Unless it has a user, several callers may
+have written to it, so none of them can make it their own."""
 
 
 def user_of(metadata: Json) -> str | None:

@@ -39,8 +39,15 @@ class Opened:
 
     parent_seq: int
     input_seq: int
-    window: Window
+    window: Window | None
+    """None if the store's window is not used."""
     items: Sequence[Json]
+
+    def without_text(self) -> "Opened":
+        """With only the version of its window, which is all that `commit` needs."""
+        if self.window is None:
+            return self
+        return replace(self, window=Window({"version": self.window.version}))
 
 
 async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tuple[Chain, bool]:
@@ -110,9 +117,7 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
     """Append the new items behind their parent. A repeat of a request finds them by their ids, and
     stores nothing. `settings` are arguments of `AsyncStore.context`."""
     parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
-    request = [parent_seq, items, [settings.get(name) for name in OF_REQUEST]]
-    group = Group(chain.id, digest_text(msgspec.json.encode(request)), INPUT)
-    batches = await in_thread_if_large(lambda: [*_batches(group, items)])
+    group, batches = await _input_batches(chain, place, [settings.get(name) for name in OF_REQUEST])
     context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
         window = None
@@ -121,19 +126,23 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
         if window is not None:
             return Opened(parent_seq, window.body["head_seq"], window, items)
         await _check_parent(chain, assumed)
-        input_seq = await _append(chain, parent_seq, batches)
-        if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
-            # They were deleted since an equal request.
-            again = _batches(group._replace(digest=random_text()), items)
-            input_seq = await _append(chain, parent_seq, [*again])
+        input_seq = await _append_input(chain, place, group, batches)
         return Opened(parent_seq, input_seq, await _read(context, input_seq, None), items)
 
 
-async def reopen_window(chain: Chain, opened: Opened, settings: Json, budget: int | None) -> Opened:
-    """The window for the same input with other settings, and at most `budget` tokens."""
+async def store_input(chain: Chain, place: Place) -> Opened:
+    """As `open_window`, but it reads no window, and leaves the settings of the context alone."""
+    group, batches = await _input_batches(chain, place, None)
+    async with chain.turn:
+        input_seq = await _append_input(chain, place, group, batches)
+    return Opened(place.parent_seq, input_seq, None, place.items)
+
+
+async def reread_window(chain: Chain, input_seq: int, settings: Json, budget: int | None) -> Window:
+    """The window for a stored input with other settings, and at most `budget` tokens."""
     context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
-        return replace(opened, window=await _read(context, opened.input_seq, budget))
+        return await _read(context, input_seq, budget)
 
 
 async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
@@ -142,22 +151,25 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
     # A conversation must have got nothing but this input since its parent.
     last_seq = opened.parent_seq + len(opened.items) if in_conversation else None
     async with chain.turn:
-        version = opened.window.version
-        try:
-            # Only an answer on the active branch corrects the store's count by its usage.
-            appended = await chain.context.append(
-                messages, window=opened.window, if_version=version, if_seq=last_seq
-            )
-        except Conflict as conflict:
-            if isinstance(conflict, Deleted):
-                raise
+        appended = None
+        if (window := opened.window) is not None:
+            try:
+                # Only an answer on the active branch corrects the store's count by its usage.
+                appended = await chain.context.append(
+                    messages, window=window, if_version=window.version, if_seq=last_seq
+                )
+            except Conflict as conflict:
+                if isinstance(conflict, Deleted):
+                    raise
+        if appended is None:
             if opened.items and await _is_erased(chain, opened.input_seq):
                 text = "The question was erased while the model answered. Send it again."
-                raise ApiError(409, "input_erased", text) from None
+                raise ApiError(409, "input_erased", text)
             if in_conversation:
                 return await _commit_last(chain, opened, output, record)
-            appended = await chain.context.append(messages, parent=opened.input_seq)
-        if not in_conversation and not record.may_have_tools:  # Those must be looked up.
+            appended = await chain.context.append(messages, parent=opened.input_seq, create=False)
+        # Loaded tools and a view must be looked up.
+        if not (in_conversation or record.may_have_tools or record.view):
             chain.remember(Known(appended.version, record.response["id"], appended.seq))
 
 
@@ -208,11 +220,12 @@ async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> li
     raise _busy()
 
 
-async def add_record(chain: Chain, parent_seq: int, items: Sequence[Json], response: Json) -> None:
-    """Store items and a response without output, for which no model was asked."""
+async def add_record(chain: Chain, place: Place, response: Json) -> None:
+    """Store the new items and a response without output, for which no model was asked."""
+    parent_seq, items = place.parent_seq, place.items
     group = Group(chain.id, digest_text(response["id"].encode()), INPUT)
     input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
-    record = Record(response, parent_seq, input_seq, {}, len(items), False)
+    record = Record(response, parent_seq, input_seq, {}, len(items), False, view=place.view)
     await chain.context.append(record.as_message(), parent=input_seq)
 
 
@@ -236,6 +249,32 @@ def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
         size += own
     if batch:
         yield batch
+
+
+async def _input_batches(
+    chain: Chain, place: Place, settings: object
+) -> tuple[Group, list[list[Json]]]:
+    """The new items, with ids that are the same for an equal request."""
+
+    def work() -> tuple[Group, list[list[Json]]]:
+        request = msgspec.json.encode([place.parent_seq, place.items, settings])
+        group = Group(chain.id, chain.tenant.hasher.short(request), INPUT)
+        return group, [*_batches(group, place.items)]
+
+    return await in_thread_if_large(work)
+
+
+async def _append_input(
+    chain: Chain, place: Place, group: Group, batches: Sequence[list[Json]]
+) -> int:
+    """Returns the seq of the last item."""
+    parent_seq, items = place.parent_seq, place.items
+    input_seq = await _append(chain, parent_seq, batches)
+    if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
+        # They were deleted since an equal request.
+        again = _batches(group._replace(digest=random_text()), items)
+        input_seq = await _append(chain, parent_seq, [*again])
+    return input_seq
 
 
 async def _check_parent(chain: Chain, assumed: Known | None) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from context_gateway.protocol.errors import Json, invalid
-from context_gateway.protocol.requests import check_setting_size, decode
+from context_gateway.protocol.requests import as_name, check_setting_size, decode
 from context_windows.messages.shapes import object_or_empty
 
 CEILINGS = ("max_tokens", "max_completion_tokens")
@@ -15,12 +15,35 @@ _SESSION_HEADERS = ("X-OpenWebUI-Chat-Id", "X-Session-Id", "Session-Id", "Sessio
 """Those of Open WebUI, opencode, Codex and pi."""
 
 
+_STORE_FIELDS = frozenset(
+    {"pinned", "hidden", "open", "token_count", "inserted_at", "metadata", "usage"}
+)
+"""The library and the store obey these fields of a message. A caller must not set them."""
+
+
 class ChatRequest(NamedTuple):
     members: Json
     """All of the body."""
     model: str
     messages: list[Json]
+    """Without the fields that only an app of the store may set."""
     tools: Any
+
+    @property
+    def lacks_usage(self) -> bool:
+        """Whether it asks for a stream, but not for the usage at its end."""
+        options = self.members.get("stream_options") or {}
+        is_stream = self.members.get("stream") is True
+        return is_stream and isinstance(options, dict) and not options.get("include_usage")
+
+    def settings(self) -> Json:
+        """The fields that the requests of one chat have in common."""
+        changing = "messages", "stream", "stream_options"
+        return {
+            name: value
+            for name, value in self.members.items()
+            if name not in changing and not (name in CEILINGS and type(value) is int)
+        }
 
 
 def parse_chat_request(data: bytearray) -> ChatRequest:
@@ -32,6 +55,7 @@ def parse_chat_request(data: bytearray) -> ChatRequest:
     if not isinstance(model, str) or len(model) > NAME_CHARS_MAX:
         raise invalid("model must be the name of a model. GET /v1/models lists them.", "model")
     check_setting_size(members.get("tools"))
+    messages = [*map(_without_store_fields, messages)]
     return ChatRequest(members, model, messages, members.get("tools") or None)
 
 
@@ -47,7 +71,13 @@ def chat_names(members: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
     sessions = [*map(headers.get, _SESSION_HEADERS), members.get("prompt_cache_key")]
     private = {"memory": "false"} if metadata.get("memory") in (False, "false") else {}
     return private | {
-        name: found[0][:NAME_CHARS_MAX]
+        name: found
         for name, given in (("user", users), ("session", sessions))
-        if (found := [each for each in given if each and type(each) is str and each.isprintable()])
+        if (found := next(filter(None, map(as_name, given)), None))
     }
+
+
+def _without_store_fields(message: Json) -> Json:
+    if _STORE_FIELDS.isdisjoint(message):
+        return message
+    return {name: value for name, value in message.items() if name not in _STORE_FIELDS}

@@ -4,8 +4,11 @@
           chain           digest    nonce     position in the response
 
 In the ids of a response and its output, the digest is that of the input that the client sent. So a
-client that sends a whole history again names the place where it goes on. An id is no secret: the
-store decides who may read a chain. A call's id stays below OpenAI's limit of 40 characters.
+client that sends a whole history again names the place where it goes on. Whoever holds an id, and
+an API key for its chain, may read what it names. A call's id stays below OpenAI's limit of 40
+characters.
+
+Ids outlive the erasure of their messages. So a part that is made from text comes from a `Hasher`.
 """
 
 import re
@@ -13,6 +16,8 @@ import secrets
 import string
 from hashlib import blake2b
 from typing import NamedTuple
+
+import msgspec
 
 CHAIN_CHARS, DIGEST_CHARS = 14, 8
 INPUT, ADDED = "0" * DIGEST_CHARS, "1" * DIGEST_CHARS
@@ -36,6 +41,27 @@ _PREFIXES = {
     "compaction": "cmp",
     "call": "call",
 }
+
+
+class Hasher:
+    """Makes hashes of users' text that nobody without the secret can compare with a guess. It is
+    keyed BLAKE2b (RFC 7693, section 2.9)."""
+
+    def __init__(self, secret: bytes) -> None:
+        self._key = blake2b(secret, digest_size=32).digest()
+
+    def scoped(self, scope: object) -> "Hasher":
+        """A hasher whose results differ for each JSON value `scope`, such as a tenant or a user."""
+        return Hasher(self._key + msgspec.json.encode(scope, order="sorted"))
+
+    def short(self, data: bytes) -> str:
+        """`DIGEST_CHARS` letters and digits."""
+        digest = blake2b(data, digest_size=8, key=self._key).digest()
+        return _base62(int.from_bytes(digest), DIGEST_CHARS)
+
+    def long(self, data: bytes) -> str:
+        """24 hexadecimal digits."""
+        return blake2b(data, digest_size=12, key=self._key).hexdigest()
 
 
 class Group(NamedTuple):
@@ -82,6 +108,7 @@ def random_text(chars: int = DIGEST_CHARS) -> str:
 
 
 def digest_text(data: bytes) -> str:
+    """A hash without a secret. It is only for ids and keys, never for the text of a user."""
     return _base62(int.from_bytes(blake2b(data, digest_size=8).digest()), DIGEST_CHARS)
 
 

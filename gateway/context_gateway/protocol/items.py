@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from context_gateway.protocol.errors import Json, invalid, unsupported
-from context_gateway.protocol.ids import digest_text
+from context_gateway.protocol.ids import Hasher
 from context_windows.formats.dialects.responses import TOOL_SEARCH_CALL, parse_message
 from context_windows.formats.message_fields import format_fields
 from context_windows.formats.registry import recognise
@@ -120,9 +120,10 @@ def envelopes_first(items: Sequence[Json]) -> list[Json]:
     return ordered
 
 
-def prefix_digests(seed: str, items: Sequence[Json]) -> list[bytes]:
-    """For each length from 0 on, a hash of that many first items."""
-    running = blake2b(seed.encode(), digest_size=16)
+def prefix_digests(seed: object, items: Sequence[Json]) -> list[bytes]:
+    """For each length from 0 on, a hash of `seed` and that many first items. These hashes have no
+    secret, so they must not be stored."""
+    running = blake2b(_canonical(seed), digest_size=16)
     digests = [running.digest()]
     for item in items:
         running.update(_canonical(item))
@@ -130,21 +131,21 @@ def prefix_digests(seed: str, items: Sequence[Json]) -> list[bytes]:
     return digests
 
 
-def output_digest(item: Json) -> str:
+def output_digest(hasher: Hasher, item: Json) -> str:
     """A hash of what a model has said in an item. It stays the same if a client writes the item in
     another way. Empty for reasoning, which clients may drop."""
     if item["type"] == "reasoning":
         return ""
     if item["type"] not in (*CALLS, "message"):
-        return digest_text(_canonical(item))
+        return hasher.short(_canonical(item))
     if item["type"] == "message":
-        return digest_text(content_text(item.get("content") or "").encode())
+        return hasher.short(content_text(item.get("content") or "").encode())
     given = item.get("arguments", item.get("input"))
     try:
         given = msgspec.json.decode(given or "{}") if isinstance(given, str) else given
     except (msgspec.DecodeError, RecursionError):
         pass  # A client can only send such arguments back as they were.
-    return digest_text(_canonical([item.get("namespace"), item.get("name"), given]))
+    return hasher.short(_canonical([item.get("namespace"), item.get("name"), given]))
 
 
 def content_text(content: str | list[Json]) -> str:

@@ -72,14 +72,14 @@ class Output:
         self._group = group
         self._tools = tools
         self._model = model
-        self._answer = Answer()
+        self.answer = Answer()
         self._sent = Envelope({}, {})
         self._text: _Open | None = None
         self._calls: dict[int, _Open] = {}
         """By their positions in `Answer.calls`."""
 
     def feed(self, chunk: Json) -> list[Json]:
-        self._answer.feed(chunk)
+        self.answer.feed(chunk)
         choice, events = first_choice(chunk), list[Json]()
         delta = plain_delta(choice)
         if thought := string_or_empty(delta.get("reasoning_content") or delta.get("reasoning")):
@@ -89,7 +89,7 @@ class Output:
             events += self._add_text("output_text", delta["content"], _list(logprobs))
         if refusal := string_or_empty(delta.get("refusal")):
             events += self._add_text("refusal", refusal, [])
-        calls = self._answer.calls if delta.get("tool_calls") else []
+        calls = self.answer.calls if delta.get("tool_calls") else []
         for at, call in enumerate(calls):
             if call.name and (call.arguments or call is not calls[-1]):  # Else the name may grow.
                 events += self._add_to_call(at, call)
@@ -97,13 +97,13 @@ class Output:
 
     def finish(self) -> list[Json]:
         """Close all items. Raises `ApiError` if the model has not ended its answer."""
-        calls, ending = self._answer.calls, (self._answer.finish_reason or "").lower()
+        calls, ending = self.answer.calls, (self.answer.finish_reason or "").lower()
         if ending not in ENDINGS:
             named = f" with the reason {ending[:50]!r}" if ending else ""
             raise upstream_failed(
                 f"The model's server broke off its answer{named}. Send the request again."
             )
-        self.usage = read_usage(self._answer.usage)
+        self.usage = read_usage(self.answer.usage)
         self.incomplete_reason = ENDINGS[ending] or (CUT if any(map(self._is_cut, calls)) else None)
         status, events = "incomplete" if self.incomplete_reason else "completed", list[Json]()
         for at, call in enumerate(calls):
@@ -183,7 +183,7 @@ class Output:
 
     def _envelope(self) -> Json:
         """The member of a reasoning item with all that no earlier one has. Empty without any."""
-        message, calls = self._answer.message(), self._answer.calls
+        message, calls = self.answer.message(), self.answer.calls
         members, ids = foreign_members(message), [self._call_id(*each) for each in enumerate(calls)]
         own_ids = {call.id: own for call, own in zip(calls, ids, strict=True) if call.id}
         for detail in map(object_or_empty, _list(members.get("reasoning_details"))):

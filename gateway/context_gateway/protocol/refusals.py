@@ -60,11 +60,6 @@ def images_allowed(text: str) -> int | None:
     return 1 if re.search("image|picture", text, re.IGNORECASE) else None
 
 
-def names_images(text: str) -> bool:
-    """Whether an error names the number of images that the server takes."""
-    return bool(_IMAGES.search(text))
-
-
 def listed_limit(models: list[Json], name: str) -> int | None:
     """The context length that a list of models gives for one, in tokens. llama-server has one
     model, and takes any name for it."""

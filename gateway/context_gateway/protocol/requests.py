@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass, replace
+from hashlib import sha256
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
@@ -19,6 +20,9 @@ Shape = TypeVar("Shape")
 SETTING_BYTES_MAX = 2 << 20
 """For all of a request but its history. That is half a million tokens, of which fitting makes
 several copies, and which a stream repeats three times."""
+
+USER_CHARS_MAX = 1_000
+"""A longer name of a user or a session is stored as its hash."""
 
 
 class Named(msgspec.Struct):
@@ -70,8 +74,8 @@ class Body(Sampling):
     text: Text | None = None
     reasoning: Reasoning | None = None
     metadata: Metadata | None = None
-    user: str | None = None
-    safety_identifier: str | None = None
+    user: str | int | None = None
+    safety_identifier: str | int | None = None
     prompt_cache_key: str | None = None
     background: bool | None = None
     prompt: Json | None = None
@@ -102,8 +106,8 @@ class Request:
 
     @property
     def user(self) -> str | None:
-        body = self.body
-        return body.user or (body.metadata or {}).get("user") or body.safety_identifier or None
+        given = self.body.user, (self.body.metadata or {}).get("user"), self.body.safety_identifier
+        return next(filter(None, map(as_name, given)), None)
 
     @property
     def is_private(self) -> bool:
@@ -121,6 +125,10 @@ class Request:
             name: value for name, value in (self.body.metadata or {}).items() if name != "user"
         }
         return given | ({"user": self.user} if self.user else {})
+
+    def settings(self) -> Body:
+        """The fields that the requests of one chat have in common."""
+        return msgspec.structs.replace(self.body, input=None, stream=None, max_output_tokens=None)
 
     def options(self, *, has_tools: bool) -> Json:
         """The members of the request to the model, except its input and its size."""
@@ -171,7 +179,7 @@ class Request:
             "background": False,
             "service_tier": "default",
             "metadata": body.metadata or {},
-            "safety_identifier": body.safety_identifier,
+            "safety_identifier": as_name(body.safety_identifier),
             "prompt_cache_key": body.prompt_cache_key,
         }
 
@@ -216,6 +224,18 @@ def parse_request(data: bytearray, truncation: Truncation) -> Request:
     choice, tools = _parse_tools(body, loaded_tools(items))
     truncation = body.truncation or truncation
     return Request(body, body.model, items, tools, choice, conversation or None, truncation)
+
+
+def as_name(given: object) -> str | None:
+    """The name of a user or a session as a text. Different values give different names, except that
+    42 and "42" are one, as in the store. None for null and for an empty text."""
+    if given is None or given == "":
+        return None
+    if isinstance(given, str):  # A header may have bytes that are no UTF-8.
+        name = given.encode(errors="backslashreplace").decode()
+    else:
+        name = msgspec.json.encode(given, order="sorted").decode()
+    return name if len(name) <= USER_CHARS_MAX else sha256(name.encode()).hexdigest()
 
 
 def check_setting_size(value: object) -> None:

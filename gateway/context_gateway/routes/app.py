@@ -12,7 +12,15 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from context_gateway.admission import Admission
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
 from context_gateway.routes import completions, conversations, responses
-from context_gateway.routes.calls import BODY, SERVICES, TENANT, as_api_error, bearer_key, respond
+from context_gateway.routes.calls import (
+    BODY,
+    SERVICES,
+    TENANT,
+    as_api_error,
+    bearer_key,
+    respond,
+    written,
+)
 from context_gateway.services import running_services
 from context_gateway.settings import Settings
 
@@ -94,12 +102,14 @@ async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
     length = None if "Content-Encoding" in request.headers else request.content_length
     length = length if request.body_exists else 0
-    async with request.app[ADMISSION].admitted(length, request.content.iter_any()) as request[BODY]:
+    # Without a store the keys are not checked, so all callers have one share.
+    key_id, pieces = request[TENANT].key.id if TENANT in request else "", request.content.iter_any()
+    async with request.app[ADMISSION].admitted(key_id, length, pieces) as request[BODY]:
         response = await handler(request)
+        with suppress(ConnectionError):  # The caller has gone.
+            await response.prepare(request)
+            await written(request, response.write_eof(), response.content_length or 0)
         if isinstance(response, web.Response):
-            with suppress(ConnectionError):  # The caller has gone.
-                await response.prepare(request)
-                await response.write_eof()
             response.body = None  # An idle connection keeps its last response.
         return response
 

@@ -1,7 +1,8 @@
 """What the handlers share: their services, errors in OpenAI's shape, and pages of items."""
 
+import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeVar
 
@@ -21,6 +22,8 @@ from context_gateway.services import Services
 logger = logging.getLogger(__name__)
 
 PAGE_ITEMS, PAGE_ITEMS_MAX = 20, 100
+WRITE_S, WRITE_BYTES_PER_S = 30.0, 64 << 10
+"""A caller must take a piece of a response within this time, plus its length at this rate."""
 
 Result = TypeVar("Result")
 
@@ -47,6 +50,24 @@ def bearer_key(request: web.Request) -> str:
 def answering(request: web.Request) -> AbstractAsyncContextManager[None]:
     """`Tenant.answering`. Without a store, only the model's server has limits."""
     return request[TENANT].answering() if TENANT in request else nullcontext()
+
+
+async def written(request: web.Request, writing: Awaitable[None], size_bytes: int) -> None:
+    """Wait for a write of the response. If the caller has stopped reading, close the connection and
+    raise `ConnectionError`, so that the request does not keep its memory and its model call."""
+    try:
+        async with asyncio.timeout(WRITE_S + size_bytes / WRITE_BYTES_PER_S):
+            await writing
+    except TimeoutError:
+        logger.warning("A caller has stopped reading its response, and is disconnected.")
+        if request.transport is not None:
+            request.transport.abort()
+        raise ConnectionAbortedError from None
+
+
+async def write(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
+    """Send a piece of a stream. Raises `ConnectionError`, as `written` does."""
+    await written(request, response.write(data), len(data))
 
 
 def respond(body: Json, status: int = 200) -> web.Response:
@@ -104,21 +125,27 @@ def as_api_error(error: Exception) -> ApiError:
 
 async def item_page(request: web.Request, chain: Chain, head_seq: int) -> web.Response:
     """The page that the query asks for, of the items of the branch that ends at `head_seq`."""
-    limit, order = request.query.get("limit", str(PAGE_ITEMS)), request.query.get("order", "desc")
-    if not (
-        limit.isascii() and limit.isdigit() and len(limit) < 4 and 0 < int(limit) <= PAGE_ITEMS_MAX
-    ):
-        raise invalid(f"limit must be a number from 1 to {PAGE_ITEMS_MAX}.", "limit")
-    if order not in ("asc", "desc"):
-        raise invalid("order must be asc or desc.", "order")
+    limit, is_descending = _paging(request)
     low, high = 0, head_seq
     if after := request.query.get("after"):
         # An item that was deleted while the client turned pages still has its place.
         if (cursor := await chain.message(after, media="reference")) is None:
             raise not_found("item", after, "after")
-        low, high = (cursor["seq"], high) if order == "asc" else (low, min(high, cursor["seq"] - 1))
-    found = await chain.items(low, high, head_seq, int(limit), is_descending=order == "desc")
+        seq = cursor["seq"]
+        low, high = (low, min(high, seq - 1)) if is_descending else (seq, high)
+    found = await chain.items(low, high, head_seq, limit, is_descending=is_descending)
     return respond(item_list([item for _, item in found.items], has_more=found.has_more))
+
+
+def page_of(request: web.Request, items: list[Json]) -> web.Response:
+    """The page that the query asks for, of items that are given with the oldest first."""
+    limit, is_descending = _paging(request)
+    items = items[::-1] if is_descending else items
+    if after := request.query.get("after"):
+        if after not in (ids := [item["id"] for item in items]):
+            raise not_found("item", after, "after")
+        items = items[ids.index(after) + 1 :]
+    return respond(item_list(items[:limit], has_more=len(items) > limit))
 
 
 def item_list(items: list[Json], *, has_more: bool = False) -> Json:
@@ -131,3 +158,15 @@ def item_list(items: list[Json], *, has_more: bool = False) -> Json:
         "last_id": last,
         "has_more": has_more,
     }
+
+
+def _paging(request: web.Request) -> tuple[int, bool]:
+    """The size of the page, and whether the newest item comes first."""
+    limit, order = request.query.get("limit", str(PAGE_ITEMS)), request.query.get("order", "desc")
+    if not (
+        limit.isascii() and limit.isdigit() and len(limit) < 4 and 0 < int(limit) <= PAGE_ITEMS_MAX
+    ):
+        raise invalid(f"limit must be a number from 1 to {PAGE_ITEMS_MAX}.", "limit")
+    if order not in ("asc", "desc"):
+        raise invalid("order must be asc or desc.", "order")
+    return int(limit), order == "desc"

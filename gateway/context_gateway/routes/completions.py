@@ -16,6 +16,7 @@ from context_gateway.routes.calls import (
     as_api_error,
     bearer_key,
     parsed,
+    write,
 )
 
 routes = web.RouteTableDef()
@@ -44,7 +45,7 @@ async def create(request: web.Request) -> web.StreamResponse:
             response = web.StreamResponse(headers=[*first.headers, *own.items()])
             with suppress(ConnectionError):  # The caller has gone.
                 await response.prepare(request)
-                await response.write(first.body)
+                await write(request, response, first.body)
                 await _pass_on(request, response, replies)
             return response
 
@@ -54,10 +55,10 @@ async def _pass_on(
 ) -> None:
     try:
         async for reply in replies:
-            await response.write(reply.body)
+            await write(request, response, reply.body)
     except ApiError as cause:
         if response.content_type == "text/event-stream":
             error = msgspec.json.encode({"error": as_api_error(cause).body()})
-            await response.write(b"\n\ndata: %b\n\n" % error)
+            await write(request, response, b"\n\ndata: %b\n\n" % error)
         elif request.transport is not None:
             request.transport.abort()  # Half an object must not look like a whole response.

@@ -38,7 +38,7 @@ class Body(msgspec.Struct):
 @routes.post("/v1/conversations")
 async def create(request: web.Request) -> web.Response:
     body = await _body(request)
-    attempt = attempt_of(request).asking(body)
+    attempt = attempt_of(request).asking(request[TENANT], body)
     await claim_key(request[TENANT], None, attempt)
     chain = Chain(request[TENANT], attempt.chain_id())
     items = await _items(request, body, body.metadata or {})
@@ -89,7 +89,7 @@ async def add_items(request: web.Request) -> web.Response:
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
     if not (items := await _items(request, body, info["metadata"])):
         raise invalid("items must have at least one item.", "items")
-    attempt = attempt_of(request).asking(chain.id, body)
+    attempt = attempt_of(request).asking(request[TENANT], chain.id, body)
     await claim_key(request[TENANT], chain, attempt)
     return respond(item_list(await writes.add_items(chain, items, attempt)))
 

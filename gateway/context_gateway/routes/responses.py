@@ -27,8 +27,10 @@ from context_gateway.routes.calls import (
     attempt_of,
     bearer_key,
     item_page,
+    page_of,
     parsed,
     respond,
+    write,
 )
 from context_gateway.turns import Turn
 
@@ -66,7 +68,9 @@ async def _stream(
     async def send(events: list[Json]) -> None:
         data = [msgspec.json.encode({**each, "sequence_number": next(numbers)}) for each in events]
         frames = zip([each["type"].encode() for each in events], data, strict=True)
-        await stream.write(b"".join([b"event: %b\ndata: %b\n\n" % frame for frame in frames]))
+        await write(
+            request, stream, b"".join([b"event: %b\ndata: %b\n\n" % frame for frame in frames])
+        )
 
     with suppress(ConnectionError):  # The caller has gone.
         await stream.prepare(request)
@@ -78,7 +82,7 @@ async def _stream(
                 if events or not has_output:  # Codex's idle timeout ignores comments.
                     await send(events or first[-1:])
                 else:
-                    await stream.write(b": keep-alive\n\n")
+                    await write(request, stream, b": keep-alive\n\n")
         except ConnectionError:
             raise
         except Exception as cause:
@@ -90,7 +94,7 @@ async def _stream(
             failed = {**turn.response, "status": "failed", "error": failure}
             event = {**error, "type": "error", "error": error}
             await send([event, {"type": "response.failed", "response": failed}])
-        await stream.write_eof(b"data: [DONE]\n\n")
+        await write(request, stream, b"data: [DONE]\n\n")
     return stream
 
 
@@ -113,9 +117,9 @@ async def compact(request: web.Request) -> web.Response:
         raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
     if not asked.is_stored:
         raise unsupported("compacting without storing", "Each window fits anyway.", "store")
-    place = await find_place(tenant, asked)
-    attempt = attempt_of(request).at(asked, place)
-    attempt = attempt.asking(COMPACTION, attempt.body)
+    place = await find_place(tenant, asked, _names(request, asked))
+    attempt = attempt_of(request).at(tenant, asked, place)
+    attempt = attempt.asking(tenant, COMPACTION, attempt.body)
     if earlier := await earlier_response(tenant, place, attempt):
         return _compacted(earlier)
     chain, is_new = await writes.writable_chain(tenant, place, attempt)
@@ -128,7 +132,7 @@ async def compact(request: web.Request) -> web.Response:
         "object": "response.compaction",
         "created_at": int(time.time()),
     }
-    await writes.add_record(chain, place.parent_seq, place.items, response)
+    await writes.add_record(chain, place, response)
     return _compacted(response)
 
 
@@ -160,7 +164,9 @@ async def delete(request: web.Request) -> web.Response:
 @routes.get("/v1/responses/{id}/input_items")
 async def input_items(request: web.Request) -> web.Response:
     chain, stored = await _find(request)
-    return await item_page(request, chain, stored.record.input_seq)
+    if stored.record.view is None:
+        return await item_page(request, chain, stored.record.input_seq)
+    return page_of(request, await chain.viewed_input(stored.record))
 
 
 @routes.post("/v1/responses/{id}/cancel")
@@ -171,21 +177,24 @@ async def cancel(request: web.Request) -> web.Response:
 async def _parse(request: web.Request) -> Request:
     truncation = request.app[SERVICES].settings.truncation
     asked = await parsed(request, lambda body: parse_request(body, truncation))
-    if not asked.user:
+    if asked.user is None:
         asked.body.user = chat_names({}, request.headers).get("user")
     if TENANT not in request:
         asked.body.store = False
     return asked
 
 
+def _names(request: web.Request, asked: Request) -> Json:
+    return chat_names(msgspec.structs.asdict(asked.body), request.headers)
+
+
 def _turn(request: web.Request, asked: Request) -> Turn:
-    names = chat_names(msgspec.structs.asdict(asked.body), request.headers)
     return Turn(
         request.app[SERVICES],
         request.get(TENANT),
         bearer_key(request),
         asked,
-        names,
+        _names(request, asked),
         attempt_of(request),
     )
 

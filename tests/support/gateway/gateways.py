@@ -92,6 +92,12 @@ def running_gateway(
         assert "Traceback" not in (log := "".join(running.errors)), log
 
 
+def recordings(gateway: Gateway, outcome: str = r"\w+") -> float:
+    """The number of recordings that have ended, by default in any way."""
+    page = gateway.http.get(gateway.url.replace("/v1", "/metrics")).text
+    return sum(map(float, re.findall(rf'recordings_total{{outcome="{outcome}"}} (\S+)', page)))
+
+
 def context_of(response: Json) -> str:
     """The id of the context that has a response."""
     return f"conv_{response['id'][5:19]}"

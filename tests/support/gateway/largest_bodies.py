@@ -60,12 +60,12 @@ def largest_body(kind: str, front: str, model: str, limits: Admission) -> bytes:
     return msgspec.json.encode(body | {"tools": tools, "store": front == "stored"})
 
 
-def short_chat(number: int, front: str) -> bytes:
-    """A body of 100 kB, which has no message in common with that of another number."""
-    messages = _history(101, 100_000, f" {number}")
-    return msgspec.json.encode(
-        {"model": LIMITED, "messages" if front == "chat" else "input": messages, "stream": True}
-    )
+def long_chat(number: int, front: str, size: int) -> bytes:
+    """A body of about this size, which has no message in common with that of another number."""
+    messages = _history(101, size, f" {number}")
+    history = {"messages": messages} if front == "chat" else {"input": messages}
+    options = {"store": False} if front == "unstored" else {}
+    return msgspec.json.encode({"model": LIMITED, **history, **options, "stream": True})
 
 
 def _history(count: int, size: int, end: str = "") -> list[Json]:

@@ -142,9 +142,8 @@ class _Run:
             body = {"model": model, "input": MARK, "previous_response_id": await self._stored()}
             return path, [msgspec.json.encode(body | {"store": front == "stored"})]
         if kind == "finished":
-            return path, [
-                largest_bodies.short_chat(number, front) for number in range(1 + FINISHED_CHATS)
-            ]
+            numbers = range(1 + FINISHED_CHATS)
+            return path, [largest_bodies.long_chat(number, front, 100_000) for number in numbers]
         if kind == "families":
             return path, [largest_body("history", front, each, limits) for each in FAMILIES]
         return path, [largest_body(kind, front, model, limits)]

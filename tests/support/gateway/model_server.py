@@ -61,6 +61,8 @@ class Model:
     url: str = ""
     limit: int = 100_000
     lists_limit: bool = True
+    bills: bool = True
+    """Whether a stream ends with its usage, if the request asks for that."""
     plays: deque[list[Step] | tuple[int, Any]] = field(default_factory=deque)
     """Streams, or a status with its body."""
     requests: list[Json] = field(default_factory=list)
@@ -112,7 +114,8 @@ class Model:
         await stream.prepare(request)
         try:
             billed: Json = {"choices": [], "usage": None if self.real_url else usage}
-            for step in [*play, billed, b"data: [DONE]\n\n"]:
+            is_asked = (body.get("stream_options") or {}).get("include_usage")
+            for step in [*play, *[billed] * bool(is_asked and self.bills), b"data: [DONE]\n\n"]:
                 while isinstance(step, threading.Event) and not step.is_set():  # noqa: ASYNC110
                     await asyncio.sleep(0.005)
                 if not isinstance(step, threading.Event):
