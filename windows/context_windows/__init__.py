@@ -5,9 +5,9 @@
     window = fit(messages, model="gpt-5.2", budget=32_000, policy="agent")
     answer = openai.chat.completions.create(model="gpt-5.2", **window)
 
-`fit`, `count` and `convert` need no server and no network, and may be called from any thread. The
-names below are the public interface. The subpackages are shared with the server of Context Store,
-and may change with any release.
+`fit`, `count` and `convert` need no server and no network, and may be called from any thread and
+in a forked process. The names below are the public interface. The subpackages are shared with the
+server of Context Store, and may change with any release.
 """
 
 from context_windows.api.cache import CACHE, Cache

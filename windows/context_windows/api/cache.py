@@ -5,6 +5,8 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Any
 
+from context_windows.api.forks import delaying_forks
+
 ENTRY_BYTES = 250
 """The memory of an entry without its value."""
 
@@ -29,7 +31,7 @@ class Cache:
 
     def clear(self) -> None:
         """Forget everything."""
-        with self._lock:
+        with delaying_forks(), self._lock:
             self._entries.clear()
             self._size_bytes = 0
 

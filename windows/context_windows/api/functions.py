@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from context_windows.api.cache import CACHE, Cache
+from context_windows.api.forks import delaying_forks
 from context_windows.api.results import FittedWindow
 from context_windows.api.rows import row_warnings
 from context_windows.api.sdk_objects import list_elements
@@ -76,24 +77,25 @@ def fit(
     Warns:
         FitWarning: For each of the window's `warnings`.
     """
-    settings = read_settings(
-        cache,
-        model=model,
-        budget=budget,
-        policy=policy,
-        format=format,
-        instructions=instructions,
-        tools=tools,
-        model_family=model_family,
-        tokenizer=tokenizer,
-        trigger_ratio=trigger_ratio,
-        target_ratio=target_ratio,
-        images_max=images_max,
-        cache_marks=cache_marks,
-    )
-    elements = list_elements(messages)
-    doubts = [*row_warnings(elements)]
-    window = fitted_window(elements, settings, cache)
+    elements = list_elements(messages)  # A caller's iterator may block, and must not delay a fork.
+    with delaying_forks():
+        settings = read_settings(
+            cache,
+            model=model,
+            budget=budget,
+            policy=policy,
+            format=format,
+            instructions=instructions,
+            tools=tools,
+            model_family=model_family,
+            tokenizer=tokenizer,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            images_max=images_max,
+            cache_marks=cache_marks,
+        )
+        doubts = [*row_warnings(elements)]
+        window = fitted_window(elements, settings, cache)
     window.warnings += doubts
     for text in window.warnings:
         warnings.warn(text, FitWarning, stacklevel=2)
