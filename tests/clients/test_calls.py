@@ -432,6 +432,27 @@ def test_a_store_may_be_shared_by_event_loops_and_forks(program: str, node: Runn
     subprocess.run([sys.executable, "-c", program, node.url], check=True, timeout=60)
 
 
+FORK_IN_CACHE = """
+import os, signal, sys, threading
+from contextstore.core.windows import WindowCache
+
+cache = WindowCache(1000)
+thread = threading.Thread(target=cache._lock.acquire)
+thread.start()
+thread.join()
+if not (process := os.fork()):
+    signal.alarm(30)
+    cache.forget("/v1/contexts/a")
+    os._exit(0)
+sys.exit(os.waitpid(process, 0)[1] != 0)
+"""
+
+
+@pytest.mark.slow
+def test_a_child_can_use_a_window_cache_that_another_thread_had_locked_at_the_fork() -> None:
+    subprocess.run([sys.executable, "-c", FORK_IN_CACHE], check=True, timeout=60)
+
+
 def test_the_synchronous_client_is_made_from_the_asynchronous_one() -> None:
     from make_sync_client import TARGET, sync_client
 

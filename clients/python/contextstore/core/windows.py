@@ -8,10 +8,12 @@ the messages that they get.
 """
 
 import marshal
+import os
 import random
 import threading
 from collections.abc import Mapping
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 CACHE_BYTES = 64 * 2**20
 _CONTAINERS = (dict, list)
@@ -45,6 +47,7 @@ class WindowCache:
         self._bytes_max = bytes_max
         self._windows: dict[Key, Held] = {}
         self._lock = threading.Lock()
+        _caches.add(self)
 
     def get(self, key: Key) -> Held | None:
         """The window that a request names as its base; None if the cache is off."""
@@ -90,6 +93,19 @@ class WindowCache:
     def _drop(self, key: Key) -> None:
         if held := self._windows.pop(key, None):
             self.size_bytes -= held.size_bytes
+
+
+_caches: WeakSet[WindowCache] = WeakSet()
+
+
+def _reset_caches() -> None:
+    """At a fork, another thread may hold a cache's lock and be halfway through a change."""
+    for cache in list(_caches):
+        WindowCache.__init__(cache, cache._bytes_max)
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no forks.
+    os.register_at_fork(after_in_child=_reset_caches)
 
 
 def _deep_copy(container: Any, copied: list[Any]) -> Any:
