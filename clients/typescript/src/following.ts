@@ -185,7 +185,7 @@ export class Events {
     lines[0] = this.rest + lines[0];
     this.rest = lines.pop()!;
     for (const line of lines) {
-      const [, name, value] = /^([^:\r]*)(?:: ?(.*?))?\r?$/.exec(line)!;
+      const [, name, value] = /^([^:\r]*)(?:: ?(.*?))?\r?$/s.exec(line)!;
       if (name) {
         this.fields[name] = value ?? "";
       } else if (value === undefined) {

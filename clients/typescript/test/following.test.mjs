@@ -50,6 +50,11 @@ test("events may be cut anywhere", () => {
   }
 });
 
+test("the data of an event may have Unicode's line separator", () => {
+  const bytes = new TextEncoder().encode("data: a\u2028b\n\n");
+  assert.deepEqual([...new Events().in(bytes)], [["message", "a\u2028b"]]);
+});
+
 test("a new connection goes on after the last message", async () => {
   const first = event("message", { seq: 7 });
   const played = await play([
