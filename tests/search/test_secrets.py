@@ -2,7 +2,14 @@
 
 import pytest
 
-from context_node.state.search.secrets import MASK, SECRETS_MAX, all_masked, masked, secrets_in
+from context_node.state.search.secrets import (
+    LABELS_MAX,
+    MASK,
+    SECRETS_MAX,
+    all_masked,
+    masked,
+    secrets_in,
+)
 
 RANDOM = "q7Lm2Xv9Rb4Tn8Kc1Wd5Hy3Pz6"
 
@@ -25,6 +32,16 @@ RANDOM = "q7Lm2Xv9Rb4Tn8Kc1Wd5Hy3Pz6"
         ("我的密码是{}。", "xiangrikui"),
         ("I changed my password to {}", "sunflower"),
         ("{} is my password", "sunflower"),
+        ("My passwords are {} and another one.", "blueCats"),
+        ("My passwords are tulip and {}.", "redDogs"),
+        ("Keeps passwords in 1Password, and unlocks it with {}.", "Sunflower99"),
+        ("My 1Password password is {}.", "sunflower"),
+        ("My 1Password login is {}.", "blueCats"),
+        ("Password manager login: {}", "blueCats"),
+        ("I typed in {} as the password.", "blueCats"),
+        ("I typed in {} but the password was wrong.", "Sunflower99"),
+        ("Password reset to {} today.", "blueCats"),
+        ("Replace my password with {}.", "blueCats"),
         ("<password>{}</password>", "sunflower"),
         ("Mitt lösenord är {}", "solros"),
         ("Moje hasło to {}", "słonecznik"),
@@ -52,6 +69,16 @@ def test_a_secret_is_masked_and_the_words_before_it_stay(text: str, secret: str)
         "I am allergic to peanuts.",
         "I forgot my password and want to reset it.",
         "Uses a password manager.",
+        "Keeps passwords in 1Password.",
+        "Keeps passwords in KeePassXC, and syncs them to an iPhone.",
+        "Stores her work password in LastPass.",
+        "Moved all passwords from LastPass to 1Password in 2023.",
+        "Uses 1Password on macOS.",
+        "Uses 1Password to store the bank password.",
+        "Thinks that 1Password is too expensive.",
+        "Her password manager is NordPass.",
+        "Bitwarden is my password manager.",
+        "Forgot the password of her GitHub account.",
         "The secret is to practise daily.",
         "The limit is 4000 tokens, and one token has four letters.",
         "My order is 3f2b8c1e-7a4d-4e9b-8c6f-1d2e3f4a5b6c, in getUserAccountSettings2.",
@@ -73,3 +100,12 @@ def test_a_password_is_masked_in_the_answer_to_a_question_for_it() -> None:
 def test_s1_a_text_full_of_secrets_is_masked_whole() -> None:
     text = " ".join(f"{RANDOM}{number}" for number in range(100_000))
     assert len(secrets_in(text)) == SECRETS_MAX + 1 and masked(text) == MASK
+
+
+def test_s1_a_text_full_of_labels_is_masked_whole() -> None:
+    assert masked("pw " * LABELS_MAX) == "pw " * LABELS_MAX
+    assert masked("pw " * (LABELS_MAX + 1)).strip() == MASK
+
+
+def test_a_secret_that_is_a_part_of_the_mask_does_not_multiply_the_text() -> None:
+    assert masked("Try hunter2.", ["hunter2", "secret", "cret", "sec"]) == f"Try {MASK}."

@@ -8,13 +8,20 @@ code do not fit: detect-secrets 1.5.0 needs an assignment with quotes, and knows
 
 import re
 from collections.abc import Collection, Iterator, Sequence
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final
 
 MASK: Final = "[secret]"
 
+_PLACEHOLDER: Final = "\ud800"
+"""Stands for `MASK` until all secrets are replaced. Otherwise a secret such as "ret" would be found
+in each mask, and multiply the text. No stored text has a lone surrogate."""
+
 SECRETS_MAX: Final = 64
 """A text with more is masked whole."""
+
+LABELS_MAX: Final = 1000
+"""A text with more words for "password" is masked whole, because each takes time to examine."""
 
 NEAR_CHARS: Final = 80
 """How far a password may be from its label."""
@@ -25,26 +32,42 @@ _PASSWORD: Final = re.compile(
     r"|パスワード|비밀번호|รหัสผ่าน|पासवर्ड|كلمة (?:المرور|السر)|(?:seed|recovery) phrase",
     re.IGNORECASE,
 )
-_CLAUSE: Final = r"([^\n\u3002<]{1,200}?)(?=[.!?,;]?\s*$|[.!?,;]\s|[\u3002\n<])"
+_CLAUSE: Final = r"([^\n\u3002<]{1,200}?)(?=[.!?,;]?\s{0,20}+$|[.!?,;]\s|[\u3002\n<])"
 _ASSIGNED: Final = re.compile(
-    r"(?: (?:for|of|on|at|to|für|de|du|от)(?: [^\s:=]+){1,4}?)?"
+    r"(?: (?:for|of|on|at|to|für|de|du|от)(?: [^\s:=]{1,200}){1,4}?)?"
     r"(?:\W{0,2}?[:=>\uff1a是は는]|\S{0,8}? ?คือ| (?:is|was|ist|lautet|es|est|é|är|-|—)[ :]"
-    r"|(?<=[^\0-\xff]) (?=\S+(?: है)?\W*$)| to (?=\S+\W*$))\s*+(?:now )?" + _CLAUSE,
+    r"|(?<=[^\0-\xff]) (?=\S{1,200}+(?: है)?\W{0,80}+$)| to (?=\S{1,200}+\W{0,80}+$))"
+    r"\s*+(?:now )?" + _CLAUSE,
     re.IGNORECASE,
 )
 """What follows a word for "password", up to the end of its clause."""
-_NAMED_AFTER: Final = re.compile(r"(\w+) is (?:my|our|the)(?: \w+)? $")
+_NAMED_AFTER: Final = re.compile(r"\b(\w++) is (?:my|our|the)(?: \w+)? $")
 _QUOTED: Final = re.compile(r"""(?<!\w)["'`“„«]([^\n"'`”“»]{4,80})["'`”“»](?!\w)""")
 _WORD: Final = re.compile(r"""[^\s"'`(),;:=\u0e00-\U0010ffff]{4,}""")
 _ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
 """A word with this is hardly one of a language."""
+
+_IN_NAME: Final = re.compile(r"(?<=\b\d)P")
+"""The start of a label in the name of a product: "1Password"."""
+_TOPIC: Final = re.compile(
+    r"(?<=s)\b(?![\"']? ?[:=]| are| were)"
+    r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
+    re.IGNORECASE,
+)
+"""The end of a label that means no particular password: "passwords", "password manager"."""
+_NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
+"""Names are spelled like this, but also some passwords: "KeePassXC", "iCloud", "blueCats"."""
+_BEFORE_PLACE: Final = re.compile(
+    r"\b(?:in|into|inside|on|at|of|for|via)(?: (?:an?|the|my|our|his|her|their))? $", re.IGNORECASE
+)
+_BEFORE_VALUE: Final = re.compile(r"(?:\b(?:is|are|was|were) |[:=] ?)$")
 
 _SHAPED: Final = re.compile(
     r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----([^-]{20,})"
     r"|(?:://|-u )[^\s:/@]{1,80}:([^\s@/]{3,200})(?=@|\s|$)(?<!:\d\d\d\d)(?<!:\d{5})"
     r"|Authorization: \w+ (\S{8,})"
     r"|(?i:(?:[_ -]key|secret|token|_pass|\bpin|wi-?fi code)\w{0,20}(?: number| code)?"
-    r"""(?:["']? ?[:=] ?| is )["']?)((?=\S*(?:\d|[a-z][A-Z]))[^\s"',;]{4,200})"""
+    r"""(?:["']? ?[:=] ?| is )["']?)((?=\S{0,200}?(?:\d|[a-z][A-Z]))[^\s"',;]{4,200})"""
 )
 _RUN: Final = re.compile(r"(?<![\w+-])[\w+-]{16,}+", re.ASCII)
 _ISSUED: Final = re.compile(
@@ -70,8 +93,8 @@ def masked(text: str, known: Collection[str] = ()) -> str:
     if len(own := secrets_in(text)) > SECRETS_MAX:
         return MASK
     for secret in sorted({*own, *known}, key=lambda each: (-len(each), each)):
-        text = text.replace(secret, MASK)
-    return text
+        text = text.replace(secret, _PLACEHOLDER)
+    return text.replace(_PLACEHOLDER, MASK)
 
 
 def all_masked(texts: Sequence[str]) -> list[str]:
@@ -86,14 +109,42 @@ def all_masked(texts: Sequence[str]) -> list[str]:
 def _candidates(text: str) -> Iterator[str]:
     yield from ("".join(shaped.groups("")) for shaped in _SHAPED.finditer(text))
     yield from (run[0] for run in _RUN.finditer(text) if _is_key(run[0]))
-    for label in _PASSWORD.finditer(text):
-        if value := _ASSIGNED.match(text, label.end()):
-            yield value[1]
-        before = text[max(0, label.start() - NEAR_CHARS) : label.start()]
+    labels = list(islice(_PASSWORD.finditer(text), LABELS_MAX + 1))
+    if len(labels) > LABELS_MAX:
+        yield text
+        return
+    for label in labels:
+        yield from _near_label(text, *label.span())
+
+
+def _near_label(text: str, start: int, end: int) -> Iterator[str]:
+    """The possible passwords around the word for "password" at [start, end)."""
+    is_product = bool(_IN_NAME.match(text, start))
+    is_topic = is_product or bool(_TOPIC.match(text, end))
+    before = text[max(0, start - NEAR_CHARS) : start]
+    if not is_product and (value := _ASSIGNED.match(text, end)):
+        yield value[1]
+    if not is_topic:
         yield from (word for word in _NAMED_AFTER.findall(before) if len(word) > 5)
-        for near in before, text[label.end() : label.end() + NEAR_CHARS]:
-            yield from _QUOTED.findall(near)
-            yield from (word for word in _WORD.findall(near) if _ODD.search(word))
+    for near in before, text[end : end + NEAR_CHARS]:
+        yield from _QUOTED.findall(near)
+        for word in _WORD.finditer(near):
+            if _ODD.search(word[0]) and not _is_name(word, is_topic):
+                yield word[0]
+
+
+def _is_name(word: re.Match[str], is_topic: bool) -> bool:
+    """Whether an odd word near a label names a product or a place, and so is no password. That
+    takes two of three signs: the label is only a topic, the word is spelled like a name, and it
+    follows a preposition such as "in"."""
+    before, after = word.string[: word.start()][-16:], word.string[word.end() :]
+    is_spelled = bool(_NAME.fullmatch(word[0]))
+    if _BEFORE_VALUE.search(before) or after.startswith(" as "):
+        # It stands where a password would, as in "Her password manager is LastPass."
+        return is_topic and is_spelled and "Pass" in word[0]
+    if is_spelled and _IN_NAME.match(word[0], 1):
+        return True
+    return is_topic + is_spelled + bool(_BEFORE_PLACE.search(before)) >= 2
 
 
 def _is_key(run: str) -> bool:
