@@ -24,7 +24,7 @@ purify.addHook("afterSanitizeAttributes", (node) => {
 });
 
 /** Texts without these signs are shown as they are, because a parser takes time. */
-const MARKS = /[*_`#[\]<>|&~\\]|^\s*([-+=]|\d+[.)])|^( {4}|\t)|\w[:@.]\w|\n/m;
+const MARKS = /[*_`#[\]<>|&~\\]|^[ \t]*([-+=]|\d+[.)])|^( {4}|\t)|\w[:@.]\w|\n/m;
 
 export function rendered(text: string): Node {
   if (!MARKS.test(text)) return plain(text);

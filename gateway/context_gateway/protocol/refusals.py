@@ -11,7 +11,7 @@ from context_gateway.protocol.errors import Json, Overflow
 
 _TOO_LONG = re.compile(
     r"(?:prompt|input|request|messages)s? (?:is |are )?too (?:long|large)|too many tokens"
-    r"|context[ _]?(?:length|size|window)[ _]?exceeded|exceed\w*.{0,40}(?:context|token limit)"
+    r"|context[ _]?(?:length|size|window)[ _]?exceeded|exceed\w{0,40}.{0,40}(?:context|token limit)"
     r"|maximum (?:context|prompt|model) length|(?:greater|longer) than.{0,20} context length"
     r"|context window exceeds|token count.{0,20} exceeds|reduce the length",
     re.IGNORECASE,

@@ -25,7 +25,7 @@ CLOCKS_DIFFER = timedelta(minutes=10)
 """How long before its creation a certificate becomes valid, for machines whose clocks are
 behind."""
 
-PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class BadCertificate(Exception):

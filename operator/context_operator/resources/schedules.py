@@ -39,7 +39,7 @@ def backup_age_s_max(schedule: str) -> int | None:
 
 def _longest_gap_s(schedule: str) -> float:
     if schedule.startswith("@every "):
-        parts = re.findall(r"([\d.]+)([hms])", schedule)
+        parts = re.findall(r"(?<![\d.])([\d.]+)([hms])", schedule)
         return sum(float(number) * _UNITS_S[unit] for number, unit in parts)
     minute, hour, *date = _NAMED.get(schedule, schedule).replace("?", "*").split()
     # Times and days are independent. Together they could be millions of runs.

@@ -451,5 +451,6 @@ def parse_duration_s(duration: str) -> int:
     """Convert a duration such as `1h30m` to seconds; 0 for an empty one."""
     units = {"h": 3600, "m": 60, "s": 1}
     return sum(
-        int(number) * units[unit] for number, unit in re.findall(r"([0-9]+)([hms])", duration)
+        int(number) * units[unit]
+        for number, unit in re.findall(r"(?<![0-9])([0-9]+)([hms])", duration)
     )

@@ -308,7 +308,7 @@ def _is_row(record: Any) -> bool:
 
 
 def _is_csv_header(line: bytes) -> bool:
-    is_names = re.fullmatch(rb'[\w ,"-]+\s*', line)
+    is_names = re.fullmatch(rb'[\w ,"-]++\s*', line)
     names = line.decode().strip().replace('"', "").split(",") if is_names else []
     return bool(column(dict.fromkeys(names, ""), CHAT_IDS))
 

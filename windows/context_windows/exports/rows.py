@@ -46,7 +46,7 @@ _COMMON = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "ope
 
 _WHOLE_MESSAGES = ("message", "message_data")
 """The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
-_ZONE = re.compile(r":.*[Z+-]|UTC$")
+_ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
 _METADATA_BYTES_MAX = 16 * 1024
 """What a node takes by default."""
 

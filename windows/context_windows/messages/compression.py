@@ -37,7 +37,7 @@ TOON_GROWTH_MAX = 2
 """TOON may be this many times as long as minified JSON. Deep indentation costs few tokens, but with
 it a batch could outgrow a frame of the transport."""
 
-_STRING_OR_BLANKS = re.compile(r'("(?>[^"\\]++|\\.)*+")|[ \t\r\n]+')
+_STRING_OR_BLANKS = re.compile(r'("(?>[^"\\]++|\\.)*+"?)|[ \t\r\n]+')
 _ESCAPE = re.compile(r"\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....")
 _INVALID = (ValueError, RecursionError, ArithmeticError, TypeError)
 

@@ -38,7 +38,7 @@ _STUB = re.compile(
     rb"([\w+/-]{%d})%b([0-9a-f]{%d})([0-9a-f]{%d})00"
     % (BEGINNING_CHARS, _SIGN, KEY_CHARS, 2 * _FIELDS.size)
 )
-_HEADER = re.compile(rb'data:([^,;"\\]{0,200})[^,"\\]{0,200};base64,\Z')
+_HEADER = re.compile(rb'data:([^,;"\\]{0,200}+)[^,"\\]{0,200};base64,\Z')
 _HEADER_CHARS_MAX = 420
 TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 _TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")

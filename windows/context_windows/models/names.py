@@ -47,8 +47,9 @@ _HOST = re.compile(rf"^(?:ft:|(?!{_FAMILY}[^:]*:(?!{_FAMILY}))[a-z_-]+:(?={_FAMI
 
 
 _MAKER = re.compile(
-    r"^(?:(?:alibaba|anthropic|azure|c4ai|cohere|databricks|deepseek-ai|fw|google|ibm|meta"
-    r"|meta-llama|microsoft|mistralai|moonshotai|nvidia|openai)-|[a-z0-9-]+(?:_|--))+"
+    r"^(?:[a-z0-9-][a-z0-9_-]*(?:_|--))?"
+    r"(?:(?:alibaba|anthropic|azure|c4ai|cohere|databricks|deepseek-ai|fw|google|ibm|meta"
+    r"|meta-llama|microsoft|mistralai|moonshotai|nvidia|openai)-)*"
     rf"(?={_FAMILY})"
 )
 
@@ -62,7 +63,9 @@ _NO_NAME = re.compile(
 _FILE = re.compile(r"(?:-\d{5}-of-\d{5})?\.(?:gguf|safetensors|bin|llamafile)$")
 
 
-_QUANTIZATION = re.compile(r"(?:[-._](?:(?:ud-)?i?q\d(?:_\w+)?|b?f16|gguf|awq|gptq|mlx|[48]bit))+$")
+_QUANTIZATION = re.compile(
+    r"(?:[-._](?:(?:ud-)?i?q\d(?:_\w{1,40}+)?|b?f16|gguf|awq|gptq|mlx|[48]bit)){1,5}$"
+)
 
 
 _SIZE_TAG = re.compile(r"(?:\d+x|e)?[\d.]+[bmt](?:-|$)")
@@ -82,7 +85,7 @@ _SPELLINGS = [
 ]
 
 
-_DATE = re.compile(r"(?:-\d{4}-?\d{2}-?\d{2}|-latest)+$")
+_DATE = re.compile(r"(?:-\d{4}-?\d{2}-?\d{2}|-latest){1,5}$")
 
 
 @lru_cache(maxsize=1024)

@@ -9,7 +9,7 @@ from context_windows.errors import InvalidRequest
 
 T = TypeVar("T")
 
-_AT_PATH = re.compile(r" - at `(.+)`$", re.DOTALL)
+_AT_PATH = re.compile(r"(?>(.*?) - at `)(.+)`$", re.DOTALL)
 
 
 _UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*)`$", re.DOTALL)
@@ -51,10 +51,10 @@ def invalid_value(problem: str, inside: str = "", what: str = "field") -> Invali
     path of the value that was decoded.
     """
     path = ""
-    where = _AT_PATH.search(problem)
+    where = _AT_PATH.match(problem)
     if where:
-        path = where.group(1).removeprefix("$").lstrip(".")
-        problem = problem[: where.start()]
+        path = where[2].removeprefix("$").lstrip(".")
+        problem = where[1]
     if inside:
         path = f"{inside}.{path}" if path else inside
     # If a key of an object is invalid, msgspec gives its path as `key` in `$.x`.

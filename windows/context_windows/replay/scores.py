@@ -38,7 +38,7 @@ _OUTPUT = re.compile(r"\s*(<(returncode|output|warning|tool_|function_)|observat
 """An agent without tool calls writes its commands as blocks of code, and gets their output as a
 user's message that begins so."""
 
-_WORD = re.compile(r"[\w./@-]*\w", re.ASCII)
+_WORD = re.compile(r"(?<![\w./@-])[\w./@-]*\w", re.ASCII)
 _IDENTIFIER = re.compile(r"\w[/_@]\w|\w\.[a-z]|[a-z][A-Z]|[A-Za-z]\d|\d[A-Z]|\d{5}|^[A-Z]{3}$")
 """Paths, names in code, ids and codes. This is not the rule by which `agent` chooses its own."""
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from context_node.base.security.files import Reloadable
 
 UTC_TIME, EXPLICIT_VERSION = 0x17, 0xA0
-CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 """Without the text before the certificate, which some tools write."""
 
 

@@ -39,8 +39,8 @@ _ENDPOINTS: Final = (
     "AZURE_STORAGE_ENDPOINT",
     "GOOGLE_BASE_URL",
 )
-_SECRET_NAME: Final = re.compile(r"(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN).*")
-_URL_SECRET: Final = re.compile(r"(?<=://)[^/\s]*@|\?[^\s)\"]*=[^\s)\"]*")
+_SECRET_NAME: Final = re.compile(r"(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN).*", re.DOTALL)
+_URL_SECRET: Final = re.compile(r"(?<=://)[^/\s]*@|\?[^\s)\"?=]*=[^\s)\"]*")
 
 
 class NoFolder(BackupRefused):
@@ -268,7 +268,10 @@ def _reason(error: Exception, secrets: tuple[str, ...]) -> str:
     """The text of an error without obstore's debug output, and without credentials."""
     text = str(error).partition("\n\nDebug source:")[0]
     # An S3 error repeats the signed request after its message.
-    text = re.sub(r"(?s)<\?xml.*<Code>(.*?)</Code>.*?<Message>(.*?)</Message>.*", r"\1: \2", text)
+    before, _, xml = text.partition("<?xml")
+    code, message = re.search("<Code>([^<]*)<", xml), re.search("<Message>([^<]*)<", xml)
+    if code and message:
+        text = f"{before}{code[1]}: {message[1]}"
     for secret in secrets:
         text = text.replace(secret, "***")
     return " ".join(_URL_SECRET.sub("", text).split())

@@ -72,7 +72,7 @@ _ARABIC_STEM: Final = re.compile(
 """A word without "and", the article and its endings (Larkey et al.: Light stemming for Arabic
 information retrieval, 2007)."""
 _LETTERS: Final = re.compile(r"[a-z\x80-\U0010ffff]{3,}")
-_LAST_WORD: Final = re.compile(r"[0-9a-z\x80-\U0010ffff]+\Z")
+_LAST_WORD: Final = re.compile(r"(?<![0-9a-z\x80-\U0010ffff])[0-9a-z\x80-\U0010ffff]++\Z")
 _SUFFIXES: Final = ("ing", "ation", "ity", "ive", "ous", "ance", "ence", "ment", "ness")
 """Common ones that Porter's stemmer removes."""
 _HASH_DIGITS, _TYPED_CHARS_MAX = 7, 200

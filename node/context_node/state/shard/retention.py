@@ -94,5 +94,5 @@ def retention_ms(retention: str) -> int | None:
 
 def parse_duration_s(text: str) -> int:
     """The seconds of a valid duration such as `30d` or `1h30min`."""
-    found = re.findall(r"([0-9]+)([a-z]+)", text)
+    found = re.findall(r"(?<![0-9])([0-9]+)([a-z]+)", text)
     return sum(int(number) * _UNITS_S[unit] for number, unit in found)
