@@ -2,7 +2,9 @@
 
 import asyncio
 import re
+from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,11 +14,13 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.service.search import other_contexts
 from context_node.service.windows import withdrawals
 from context_node.state.api.errors import Unavailable
+from context_node.state.search import secrets
 from support.api.user_chats import Chats, served
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import http_api
+from support.patterns.steps import Matcher, parse
 
 SECRET, QUESTION = "The code of my locker is zq4711.", "Which code opens my locker?"
 RECALL = {"when": "always", "scope": "user"}
@@ -173,6 +177,30 @@ async def test_no_password_reaches_another_chat_by_recall_or_by_a_tool(tmp_path:
         for shown in window, str(found), str(read):
             assert "password is [secret]." in shown and "Sunflower" not in shown
         assert "Sunflower99" in str(await chats.call("GET", "old/search?q=wifi&scope=false"))
+
+
+@pytest.mark.slow
+async def test_s1_minified_json_in_another_chat_is_masked_with_linear_work(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pasted = "[" + ",".join(['{"token":"walrus","tag":"noun"}'] * 1625) + "]"  # 52 kB
+    shaped, searched = secrets._SHAPED, list[str]()
+
+    def finditer(text: str) -> Iterator[re.Match[str]]:
+        searched.append(text)
+        return shaped.finditer(text)
+
+    monkeypatch.setattr(secrets, "_SHAPED", SimpleNamespace(finditer=finditer))
+    async with served(tmp_path) as chats:
+        await chats.open("old", pasted)
+        await chats.open("new", "Which tag has the token walrus?", recall=RECALL)
+
+        assert '{"token":"walrus","tag":"noun"}' in await chats.window("new")
+
+    assert pasted in searched
+    matcher = Matcher(parse(shaped.pattern, shaped.flags), "search")
+    steps_max = 50 * len(pasted)
+    assert sum(matcher.run(text, steps_max).steps for text in searched) < steps_max
 
 
 LOSSES = [
