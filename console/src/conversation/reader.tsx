@@ -81,7 +81,7 @@ export function Reader({ place, onPlace }: Props) {
           {context?.model ? <span>{context.model}</span> : null}
           {context && <span>{policyOf(context.policy)}</span>}
           {Object.entries(context?.metadata ?? {})
-            .filter(([name]) => name !== "title")
+            .filter(([name]) => name !== "title" && !name.startsWith("gateway:"))
             .slice(0, 4)
             .map(([name, value]) => (
               <span key={name} title={`${value}`}>
