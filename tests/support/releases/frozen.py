@@ -38,7 +38,9 @@ class Release:
     def unpack(self, name: str, parent: Path) -> Path:
         """Unpack the data directory `data` or the destination `backup`."""
         with tarfile.open(self.folder / f"{name}.tar.xz") as packed:
-            packed.extractall(parent, filter="data")
+            # Python has filters since 3.11.4, and warns since 3.12 if none is set.
+            packed.extraction_filter = getattr(tarfile, "data_filter", None)
+            packed.extractall(parent)
         return parent / name
 
     def load_archive(self, dsn: str) -> None:
