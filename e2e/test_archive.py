@@ -125,8 +125,10 @@ def test_postgres_fails_and_recovers_and_a_new_password_needs_no_restart(
         ),
     )
     assert condition(cluster.get(), "Ready")["status"] == "True"
-    waiting = lag(cluster)
-    assert waiting["lag_messages"] > 200
+    waiting = until(
+        "the pending messages are reported",
+        lambda: (found := lag(cluster))["lag_messages"] > 200 and found,
+    )
     after_s, size = time.monotonic() - began, waiting["lag_bytes"]
     print(
         f"after {after_s:.0f} s {waiting['lag_messages']} messages ({size} bytes) are pending, the"

@@ -36,9 +36,12 @@ def test_1_install_and_use(cluster: Cluster) -> None:
         "AGE",
     ]
     assert "3/3" in row
-    hosts = {node.client_url.partition("://")[2] for node in view(cluster).nodes}
     peers = f"{cluster.name}-peers.{cluster.namespace}.svc:4000"
-    assert hosts == {f"{cluster.pod(ordinal)}.{peers}" for ordinal in range(3)}
+    hosts = {f"{cluster.pod(ordinal)}.{peers}" for ordinal in range(3)}
+    until(
+        f"the nodes have the addresses {hosts}",
+        lambda: {node.client_url.partition("://")[2] for node in view(cluster).nodes} == hosts,
+    )
     assert {one["type"] for one in cluster.get()["status"]["conditions"]} >= {
         "Ready",
         "Available",
@@ -72,7 +75,11 @@ def test_1_install_and_use(cluster: Cluster) -> None:
 
 
 def view(cluster: Cluster) -> ClusterView:
-    return msgspec.convert(cluster.ask("GET", "/cluster")[1], ClusterView)
+    _, found = until(
+        "a node describes the cluster",
+        lambda: (response := cluster.ask("GET", "/cluster"))[0] == 200 and response,
+    )
+    return msgspec.convert(found, ClusterView)
 
 
 def count_replicas(seen: ClusterView) -> set[tuple[int, int]]:
@@ -101,6 +108,22 @@ def numbers(seen: ClusterView, leaving: int) -> list[int]:
     return [node.number for node in last]
 
 
+def wait_moved(cluster: Cluster, before: ClusterView, leaving: int = 0) -> ClusterView:
+    """Wait until a node reports the moves that a scaling needs, and check that at most two more
+    were made. Returns that node's view."""
+
+    def moves() -> tuple[ClusterView, int, int] | None:
+        now = view(cluster)
+        came = len(count_replicas(now) - count_replicas(before))
+        fewest = least(before, before if leaving else now, leaving)
+        return (now, came, fewest) if 0 < fewest <= came else None
+
+    now, came, fewest = until("the necessary replicas have moved", moves)
+    print(f"{came} replicas moved to another node, {fewest} is the minimum")
+    assert came <= fewest + 2
+    return now
+
+
 @pytest.mark.core
 def test_2_scale_up_and_down(cluster: Cluster) -> None:
     """S4: replicas move under load, and no more than necessary."""
@@ -117,20 +140,11 @@ def test_2_scale_up_and_down(cluster: Cluster) -> None:
         "no more replicas move",
         lambda: condition(cluster.get(), "Rebalancing")["status"] == "False",
     )
-    large = view(cluster)
-    came, fewest = len(count_replicas(large) - count_replicas(before)), least(before, large)
-    print(f"3 -> 5: {came} replicas moved to another node, {fewest} is the minimum")
-    assert 0 < fewest <= came <= fewest + 2
+    large = wait_moved(cluster, before)
     cluster.scale(3)
     cluster.wait_ready(3)
     until("three members", lambda: len(cluster.get()["status"]["members"]) == 3)
-    small = view(cluster)
-    came, fewest = (
-        len(count_replicas(small) - count_replicas(large)),
-        least(large, large, leaving=2),
-    )
-    print(f"5 -> 3: {came} replicas moved to another node, {fewest} is the minimum")
-    assert 0 < fewest <= came <= fewest + 2
+    wait_moved(cluster, large, leaving=2)
     claims = cluster.claims()
     assert len(claims) == 5, "volumes are kept unless retentionPolicy says otherwise"
     with pytest.raises(Failed):

@@ -88,7 +88,8 @@ def on_three(another: Callable[..., Cluster], name: str, storage: str, after: st
 
 
 def view(cluster: Cluster, off: str = "") -> dict[str, Any]:
-    """The cluster as a node sees it that is not on the machine `off`."""
+    """The cluster as a node sees it that is not on the machine `off`. A replica can be behind for
+    a moment, and a node learns of changes late, so call this only inside `until`."""
     name = next(pod for pod, at in cluster.machines().items() if at not in (off, ""))
     status, found = cluster.ask("GET", "/cluster", ordinal=int(name.rpartition("-")[2]))
     return found if status == 200 else {}
@@ -104,6 +105,10 @@ def is_spread(seen: dict[str, Any]) -> bool:
     return seen["shards_healthy"] == seen["shards_total"]
 
 
+def wait_spread(cluster: Cluster, off: str = "") -> None:
+    until("the replicas are healthy and spread", lambda: is_spread(view(cluster, off)))
+
+
 def wait_message(cluster: Cluster, kind: str, text: str) -> str:
     until(
         f"{kind} says {text!r}",
@@ -112,9 +117,12 @@ def wait_message(cluster: Cluster, kind: str, text: str) -> str:
     return condition(cluster.get(), kind)["message"]
 
 
-def events(cluster: Cluster) -> str:
+def wait_event(cluster: Cluster, text: str) -> None:
     selector = f"--field-selector=involvedObject.name={cluster.name}"
-    return kubectl("-n", cluster.namespace, "get", "events", selector)
+    until(
+        f"an event says {text!r}",
+        lambda: text in kubectl("-n", cluster.namespace, "get", "events", selector),
+    )
 
 
 @pytest.mark.parametrize("has_zones", [False, True], ids=["no-zones", "zones"])
@@ -128,10 +136,14 @@ def test_five_pods_on_three_machines_survive_the_loss_of_each(
         cluster.wait_ready(3)
         cluster.apply(replicas=5)
         cluster.wait_ready(5)
-        assert len({one["zone"] for one in view(cluster)["nodes"]}) == (3 if has_zones else 1)
+        zones = 3 if has_zones else 1
+        until(
+            f"the nodes are in {zones} zones",
+            lambda: len({one["zone"] for one in view(cluster)["nodes"]}) == zones,
+        )
         for machine in three_machines:
-            assert is_spread(view(cluster))
-            assert condition(cluster.get(), SURVIVES)["status"] == "True"
+            wait_spread(cluster)
+            cluster.wait_condition(SURVIVES, "True")
             spared = next(one for one in three_machines if one != machine)
             app = f"{cluster.name}-app-{machine}"
             cluster.start_app(app, spared)
@@ -156,14 +168,17 @@ def test_a_scale_down_leaves_no_majority_on_one_machine(
         cluster.wait_ready(3)
     ((machine, _),) = Counter(cluster.machines().values()).most_common(1)
     assert "delete pod" in wait_message(cluster, SURVIVES, f"Machine {machine} holds a majority")
-    assert f"achine {machine} holds a majority" in view(cluster)["headline"]
+    until(
+        "the headline names the machine",
+        lambda: f"achine {machine} holds a majority" in view(cluster)["headline"],
+    )
     cluster.apply(replicas=4)
     cluster.wait_ready(4)
-    assert is_spread(view(cluster))
+    wait_spread(cluster)
     cluster.apply(replicas=3)
     cluster.wait_ready(3)
     assert sorted(cluster.machines().values()) == three_machines
-    assert is_spread(view(cluster))
+    wait_spread(cluster)
 
 
 def test_replace_ends_although_the_machine_is_dead(
@@ -184,7 +199,10 @@ def test_replace_ends_although_the_machine_is_dead(
         plugin = str(ROOT / "operator" / "kubectl-contextstore")
         run(plugin, "-n", cluster.namespace, "replace", "asked", "asked-1")
         cluster.wait_ready(3)
-        assert condition(cluster.get(), SURVIVES)["reason"] == "MachineMajority"
+        until(
+            "one machine holds a majority",
+            lambda: condition(cluster.get(), SURVIVES)["reason"] == "MachineMajority",
+        )
         cluster.stop_app("asked-app")
 
 
@@ -207,8 +225,8 @@ def test_a_pod_of_three_moves_to_the_fourth_machine_without_a_person(
     with powered_off(faults, machine):
         until("the pod is on the free machine", lambda: cluster.machines()[name] == free)
         cluster.wait_ready(3)
-        assert is_spread(view(cluster))
-        assert f"Machine {machine} is lost" in events(cluster)
+        wait_spread(cluster)
+        wait_event(cluster, f"Machine {machine} is lost")
         cluster.stop_app(f"{storage}-app")
     assert "-probe" not in kubectl("-n", cluster.namespace, "get", "pods")
 
@@ -224,7 +242,7 @@ def test_a_pod_moves_when_its_machine_was_deleted_with_its_volume(
         wait_message(cluster, "Degraded", f"Machine {machine} is lost, with pod 0. Automatic")
         cluster.apply(repair={"after": "10s"})
         cluster.wait_ready(3)
-        assert is_spread(view(cluster))
+        wait_spread(cluster)
 
 
 def test_the_replicas_of_five_pods_return_and_changes_go_on(
@@ -236,12 +254,15 @@ def test_the_replicas_of_five_pods_return_and_changes_go_on(
     cluster.start_app("copied-app", spared)
     with powered_off(faults, machine):
         wait_message(cluster, "Degraded", "All replicas were copied")
-        assert is_spread(view(cluster, machine))
-        assert f"on {machine} to other nodes" in events(cluster)
+        wait_spread(cluster, machine)
+        wait_event(cluster, f"on {machine} to other nodes")
         live = {cluster.pods()[pod] for pod, at in cluster.machines().items() if at != machine}
         cluster.annotate("restartedAt=now")
         until("the other pods have restarted", lambda: not live & set(cluster.pods().values()))
         cluster.stop_app("copied-app")
     cluster.wait_ready(5)
-    assert is_spread(view(cluster))
-    assert all(one["replicas"] for one in cluster.get()["status"]["members"])
+    wait_spread(cluster)
+    until(
+        "every member has replicas",
+        lambda: all(one["replicas"] for one in cluster.get()["status"]["members"]),
+    )
