@@ -207,7 +207,7 @@ def small_disk() -> Iterator[Path]:
 
 
 @pytest.mark.slow
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 def test_the_disk_of_postgres_is_full(
     small_disk: Path, own: PostgresServer, tmp_path: Path
 ) -> None:

@@ -86,7 +86,7 @@ async def append_random(node: NodeLife, context_id: str, size_bytes: int) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 @pytest.mark.parametrize("shards", [1, 32])
 def test_a_disk_is_filled_and_freed_three_times(small_disk: Path, shards: int) -> None:
     """It is filled with files, with long messages in one context, and with files again."""
@@ -132,7 +132,7 @@ def test_a_disk_is_filled_and_freed_three_times(small_disk: Path, shards: int) -
 
 
 @pytest.mark.slow
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 def test_a_purge_works_after_another_program_has_taken_the_last_byte(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path / "data", maintenance=QUICK, retry_full_disk_s=0.05).start()

@@ -36,7 +36,7 @@ async def is_refused(node: NodeLife) -> bool:
     return False
 
 
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 def test_a_nearly_full_disk_takes_only_reads_and_deletions_until_there_is_space(
     small_disk: Path,
 ) -> None:

@@ -90,7 +90,7 @@ class Writer:
 
 
 @pytest.mark.slow
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_disk: Path) -> None:
     """P10, H1, H4: writes get 503 while the disk is full, and no acknowledged one is lost. The node
     needs no restart."""
@@ -133,7 +133,7 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
     run(check())
 
 
-@pytest.mark.needs_tmpfs
+@pytest.mark.needs_root
 def test_a_start_on_a_full_disk_fails_with_a_reason_and_loses_nothing(small_disk: Path) -> None:
     async def check() -> None:
         node = await life(small_disk / "data", maintenance=BY_HAND).start()

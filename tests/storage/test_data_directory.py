@@ -61,6 +61,7 @@ def test_a_directory_with_other_files_keeps_its_rights(
     assert "also holds public. To close it, use chmod 700" in caplog.text
 
 
+@pytest.mark.needs_root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a directory to another user")
 def test_a_directory_of_another_user_keeps_its_rights(tmp_path: Path) -> None:
     data = tmp_path / "data"

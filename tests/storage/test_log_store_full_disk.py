@@ -17,7 +17,7 @@ from support.disks.log_model import CODEC, IDENTITY, record, recovered_view
 from support.disks.small_disk import mounted
 from support.disks.state_changes import random_body
 
-pytestmark = pytest.mark.needs_tmpfs
+pytestmark = pytest.mark.needs_root
 
 
 @pytest.fixture
