@@ -126,6 +126,23 @@ def test_a_second_import_keeps_the_metadata_that_an_app_has_added(node: RunningN
     assert send(url)["metadata"] == {"user_id": "42", "title": "Pets"}
 
 
+@pytest.mark.slow
+def test_a_second_import_neither_extends_nor_takes_the_chat_of_another_user(
+    node: RunningNode,
+) -> None:
+    command, url = ["import", "-", "--url", node.url], f"{node.url}/v1/contexts"
+    header = b"session_id,user_id,role,content\n"
+    assert run_command(*command, stdin=header + b"a,42,user,Hi\nb,,user,Hi\n").returncode == 0
+
+    rows = b"a,43,user,Hi\na,43,user,My PIN is 1234\nb,43,user,Hello\n"
+    done = run_command(*command, stdin=header + rows)
+
+    assert done.returncode == 1 and b"two users, `user_id` '42' and '43'" in done.stderr
+    found = [send(f"{url}/{name}") for name in "ab"]
+    assert [each["last_seq"] for each in found] == [1, 1]
+    assert [each["metadata"] for each in found] == [{"user_id": "42"}, {}]
+
+
 def in_openai_format(stored: dict[str, Any]) -> dict[str, Any]:
     if "source" not in stored:
         (part,) = stored["parts"]

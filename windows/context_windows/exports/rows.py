@@ -63,8 +63,8 @@ class RowReader:
         """How messages were interpreted, counted by a plural noun."""
         self.left_out: Counter[str] = Counter()
         self._roles = {**ROLES, **roles}
-        self._users: list[dict[str, Any]] = []
-        """The different values of a column such as `user_id` in the rows of the role `user`."""
+        self._user: dict[str, Any] = {}
+        """The columns such as `user_id` in the rows of the role `user`."""
 
     def read(self, rows: list[dict[str, Any]], chat: Mapping[str, Any]) -> list[dict[str, Any]]:
         """The messages for an append. One without a time has that of the message before it, or of
@@ -94,16 +94,14 @@ class RowReader:
         return messages
 
     def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:
-        """The field for the metadata of a `chat` that names no user, if its rows name just one.
-        Lists and erasures find a user's chats only by the metadata of their contexts."""
-        if column(chat, USER_IDS) or not self._users:
-            return {}
-        (name,) = self._users[0]
-        if len(self._users) > 1:
-            self.notes[f"Conversations with more than one {name!r}, which --where won't find"] += 1
+        """The field for the metadata of a `chat` that names no user, if its rows name one. Lists
+        and erasures find a user's chats only by the metadata of their contexts. Raises
+        `InvalidRecord` if the chat names another user than its rows."""
+        self._check_user(chat)
+        if column(chat, USER_IDS) or not (name := column(self._user, USER_IDS)):
             return {}
         self.notes[f"Conversations with {name!r} in their metadata, for --where"] += 1
-        return self._users[0]
+        return {name: self._user[name]}
 
     def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Messages of ShareGPT as rows for `read`. Its speakers may be the people of a story."""
@@ -143,9 +141,17 @@ class RowReader:
         return self._with_metadata(row, others) | time
 
     def _note_user(self, row: dict[str, Any]) -> None:
-        name = column(row, USER_IDS)
-        if name and len(self._users) < 2 and {name: row[name]} not in self._users:
-            self._users.append({name: row[name]})
+        self._check_user(row)
+        names = filter(None, (column(row, [each]) for each in USER_IDS))
+        self._user = {name: row[name] for name in names} | self._user
+
+    def _check_user(self, fields: Mapping[str, Any]) -> None:
+        if difference := other_user(self._user, fields):
+            raise InvalidRecord(
+                f"The conversation has two users, {difference}, so one would get the messages of"
+                " the other. Give each user's chat its own id, for example by joining the user's id"
+                " to it. If it is a group chat, rename the user's column, such as to `member_id`."
+            )
 
     def _take_time(self, row: dict[str, Any]) -> dict[str, str]:
         if not (name := column(row, TIMES)):
@@ -212,6 +218,16 @@ def column(row: Mapping[str, Any], names: Iterable[str]) -> str:
     """The row's spelling of the first of these names that it has a value for; empty if none."""
     spellings = {_folded(name): name for name, value in row.items() if value is not None}
     return next((spellings[name] for name in map(_folded, names) if name in spellings), "")
+
+
+def other_user(one: Mapping[str, Any], other: Mapping[str, Any]) -> str:
+    """How two rows or metadata objects name different users, for an error; empty if they do not.
+    The number 42 and the text "42" are one user, because CSV has only texts."""
+    for each in USER_IDS if one else ():
+        name, other_name = column(one, [each]), column(other, [each])
+        if name and other_name and str(one[name]) != str(other[other_name]):
+            return f"`{name}` {one[name]!r:.40} and {other[other_name]!r:.40}"
+    return ""
 
 
 def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[str]:

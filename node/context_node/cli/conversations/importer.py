@@ -26,6 +26,7 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
 from context_windows.exports.files import Conversation, ConversationFile, Entry
+from context_windows.exports.rows import other_user
 from context_windows.formats import FormatError, read
 from contextstore import AsyncStore, Conflict, TooLarge
 
@@ -113,12 +114,10 @@ class Importer:
         path = context_path(conversation.id)
         messages = conversation.messages
         done, head_seq = await self._prepare(path, conversation)
-        if done:
-            if done > len(messages):
-                self.report.notes["Contexts with more messages than the file, which stay"] += 1
-                done = len(messages)
-            await self._check_same(path, messages[:done])
-            self.report.present += done
+        if done > len(messages):
+            self.report.notes["Contexts with more messages than the file, which stay"] += 1
+            done = len(messages)
+        self.report.present += done
         if done < len(messages) and head_seq != done:
             await self._switch(path, done, done)
         for first, bodies in batches(messages, done, self._options.batch):
@@ -139,7 +138,8 @@ class Importer:
                 raise
 
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
-        """Create or configure the context. Returns its number of messages, and its head."""
+        """Create the context, or configure it if it has the same conversation. Returns its number
+        of messages, and its head."""
         config = dict(conversation.config)
         if self._options.model is not None:
             config["model"] = self._options.model
@@ -150,17 +150,21 @@ class Importer:
             if isinstance(ref := config["policy"].get("ref"), str):
                 await self._policies.ensure(ref, conversation.named_policy)
         found = await find_context(self._client, conversation.id)
-        if found is None:
-            found = await self._client.request("PUT", path, config)
-        elif found["status"] != "active":
-            if conversation.is_deleted and found["last_seq"] == len(conversation.messages):
-                return len(conversation.messages), -1  # no branch to switch
-            # A PUT would restore the deleted context.
-            raise ImportFailed(
-                "The context was deleted. Purge it first (DELETE with ?purge=true), or use another"
-                " --prefix."
-            )
-        elif config:
+        if found is not None:
+            messages = conversation.messages
+            is_deleted = found["status"] != "active"
+            if is_deleted and not (conversation.is_deleted and found["last_seq"] == len(messages)):
+                # A PUT would restore the deleted context.
+                raise ImportFailed(
+                    "The context was deleted. Purge it first (DELETE with ?purge=true), or use"
+                    " another --prefix."
+                )
+            # Both come before the PUT, which could give the context to the file's user.
+            _check_same_user(found["metadata"], config)
+            await self._check_same(path, messages[: found["last_seq"]])
+            if is_deleted:
+                return len(messages), -1  # no branch to switch
+        if found is None or config:
             found = await self._client.request("PUT", path, config)
         return int(found["last_seq"]), int(found["head_seq"])
 
@@ -236,6 +240,15 @@ def _failed(report: ImportReport, progress: ProgressBar, entry: Entry, problem: 
         progress.say(f"{entry.location}{named}: {problem}")
     elif report.failed == PROBLEMS_SHOWN_MAX + 1:
         progress.say("further failures are counted, but not shown")
+
+
+def _check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:
+    for given in config.get("metadata"), config.get("default_metadata"):
+        if isinstance(given, dict) and (difference := other_user(stored, given)):
+            raise ImportFailed(
+                f"The context and the file name two users, {difference}, so nothing was changed."
+                " Give each user's chat its own id, or use another --prefix."
+            )
 
 
 def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
