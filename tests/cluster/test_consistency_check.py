@@ -11,7 +11,7 @@ import pytest
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.api.requests import Append
 from context_node.state.shard import commands
-from context_node.state.shard.commands import Compare
+from context_node.state.shard.commands import NEWEST, Compare
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import connect
@@ -98,16 +98,16 @@ def test_a_comparison_with_a_dead_node_compares_the_others(
 def test_a_command_of_a_newer_version_stops_only_its_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(commands.SINCE, Compare, 2)  # type: ignore[misc, call-overload]
+    monkeypatch.setitem(commands.SINCE, Compare, NEWEST + 1)  # type: ignore[misc, call-overload]
 
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
         leading = await cluster.leader(0)
-        with pytest.raises(AssertionError, match="above the feature level 1"):
+        with pytest.raises(AssertionError, match=f"above the feature level {NEWEST}"):
             leading.engine.replicas[0].propose(Compare(1, "too early"))
         # A leader of the newer version breaks the rule. The others must not guess the effect.
-        leading.engine.replicas[0].revision = 2
-        leading.engine.replicas[0].level = lambda: 2
+        leading.engine.replicas[0].revision = NEWEST + 1
+        leading.engine.replicas[0].level = lambda: NEWEST + 1
         with suppress(ApiError):
             await leading.engine.replicas[0].propose(Compare(1, "newer"))
         for node in cluster.nodes:
@@ -129,11 +129,12 @@ def test_a_command_of_a_newer_version_stops_only_its_shard(
 
 def test_s4_an_older_version_refuses_the_data_of_a_newer_one(tmp_path: Path) -> None:
     async def check() -> None:
-        newer = life(tmp_path / "n", revision=2)
+        newer = life(tmp_path / "n", revision=NEWEST + 1)
         await newer.start()
         await append(newer.service, "c", "text")
         await newer.stop()
-        with pytest.raises(OtherVersion, match=r"level 2\), and this is .* \(feature level 1"):
+        both = rf"level {NEWEST + 1}\), and this is .* \(feature level {NEWEST}"
+        with pytest.raises(OtherVersion, match=both):
             await life(tmp_path / "n").start()
 
     run(check())

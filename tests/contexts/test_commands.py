@@ -57,6 +57,7 @@ from context_node.state.shard.commands import (
     Tombstone,
     UseArchive,
     WithdrawQuotes,
+    WithholdMessages,
     decode_command,
     encode_command,
 )
@@ -263,6 +264,7 @@ GOLDEN: list[tuple[Command, str]] = [
     ),
     (BeginWithdrawal(1, ()), "93b27769746864726177616c2d626567696e2f310190"),
     (WithdrawQuotes("c", 1, RULES, ("d",)), "95aa77697468647261772f31a16301940102030491a164"),
+    (WithholdMessages("c", 1, RULES, 5, 6), "96aa77697468686f6c642f32a1630194010203040506"),
     (EndWithdrawals(1, (2,)), "93b07769746864726177616c2d656e642f31019102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),

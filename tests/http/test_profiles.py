@@ -65,9 +65,7 @@ async def test_a_correction_reaches_open_chats_and_a_retry_adds_nothing(tmp_path
         for _ in range(2):
             changed = (await remember(chats, "No longer takes it.", 1)).json
 
-        await chats.call("DELETE", "old?purge=true")
-
-        assert (changed["id"], changed["sources"]) == (2, [])
+        assert (changed["id"], changed["sources"]) == (2, [{"context_id": "old", "seq": 2}])
         assert await facts(chats) == ["No longer takes it."]
         assert await chats.window("new") == "Suggest a snack."
         await chats.say("new", "Another one.")
@@ -84,10 +82,10 @@ async def test_after_forget_recall_brings_back_nothing_of_the_turn(tmp_path: Pat
         assert (await chats.window("later")).count("warfarin") == 1
         assert "And how is the weather?" in await chats.window("later")
         assert await chats.window("new") == "Suggest a snack." and not await facts(chats)
-        assert SAID in str(await chats.call("GET", "old/messages"))
+        assert SAID in await chats.window("old")
 
 
-async def test_forget_hides_each_turn_that_has_told_the_fact(tmp_path: Path) -> None:
+async def test_forget_withholds_each_turn_that_has_told_the_fact(tmp_path: Path) -> None:
     async with served(tmp_path) as chats, AsyncStore(chats.api.server.url) as store:
         await chats.open("first", "I take warfarin weekly.", "Please remember that.", recall=SCOPE)
         await remember(chats, "Takes warfarin weekly.", who="context=first")
@@ -103,8 +101,9 @@ async def test_forget_hides_each_turn_that_has_told_the_fact(tmp_path: Path) -> 
 
         await chats.open("later", "Which drug do I take weekly or every day?", recall=RECALL)
         read = await chats.call("GET", "later/messages?other_context=looking")
+        hits = await chats.call("GET", "later/search?scope=true&q=warfarin")
         assert "Which drug?" in (window := await chats.window("later"))
-        assert SAID in found and "warfarin" not in window + str(read)
+        assert SAID in found and "warfarin" not in window + str(read) + str(hits)
 
 
 async def test_h8_an_imported_entry_is_erased_with_a_source_that_came_later(tmp_path: Path) -> None:
@@ -123,14 +122,14 @@ async def test_h8_an_imported_entry_is_erased_with_a_source_that_came_later(tmp_
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize("erased", ["old/messages/2", "old?purge=true"])
+@pytest.mark.parametrize("erased", ["old/messages/2", "old/messages/1", "old?purge=true"])
 async def test_h8_an_entry_is_erased_with_its_source(
     tmp_path: Path, erased: str, is_restored: bool
 ) -> None:
     async with served(tmp_path / "one") as chats, served(tmp_path / "other") as other:
         await told(chats)
         await remember(chats, "Has a cat.")
-        await chats.call("DELETE", "old/messages/1")
+        await chats.call("DELETE", "old/messages/4")
         await chats.call("PATCH", "old/metadata", {"metadata": {"memory": False}})
         if is_restored:
             backup = await back_up(chats.node.service, destination := in_memory())

@@ -114,6 +114,12 @@ NEW_COLUMN = (
 )
 NEW_FIELD = (ROWS, "int] = {}\n\n\n_machines", "int] = {}\n    more: int = 0\n\n\n_machines")
 FIELD_BETWEEN = (ROWS, "    reached_ms: int = 0\n", "    more: int = 0\n    reached_ms: int = 0\n")
+RELEASED_FORMAT = (
+    "context_node.storage.migrations",
+    "FIRST_FORMAT + len(MIGRATIONS)",
+    str(releases()[-1].json("formats")["data_format"]),
+)
+"""One migration covers all changes of records since the last release, so this takes it away."""
 NEXT = next_version.NEXT_VERSION.edits
 NO_DOWN = [(module, old, new.replace("DROP COLUMN", "ADD COLUMN x")) for module, old, new in NEXT]
 
@@ -123,7 +129,7 @@ NO_DOWN = [(module, old, new.replace("DROP COLUMN", "ADD COLUMN x")) for module,
     ("edits", "problem"),
     [
         ([NEW_COLUMN], "No migration gives pending_deletions of the state database this shape"),
-        ([NEW_FIELD], "The record MachineRecord next_ordinal… has changed"),
+        ([RELEASED_FORMAT, NEW_FIELD], "The record MachineRecord next_ordinal… has changed"),
         ([*NEXT, NEW_COLUMN], "No migration gives pending_deletions"),
         ([*NEXT, FIELD_BETWEEN], "may only gain fields, at its end"),
         (NO_DOWN, "The `down` scripts do not restore"),

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node.state.shard.commands import NEWEST
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.migrations import DATA_FORMAT
 from context_node.storage.sqlite import connect
@@ -220,8 +221,8 @@ def test_b5_a_kill_during_a_migration_loses_nothing(then: tuple[str, ...], tmp_p
     data, old = release.unpack("data", tmp_path), release.json("formats")["data_format"]
     # Without other nodes, the upgrade is finalized just after the log has been migrated.
     kills = (1, 2, 2, 2) if then == NEXT else (1,)
-    for done, script in enumerate(kills):
-        kill = {next_version.KILL_AT: str(script)}
+    for done, database in enumerate(kills):
+        kill = {next_version.KILL_AT: str(database)}
         with running_process(single_node(NEXT, data), ready=False, cwd=None, **kill) as killed:
             assert killed.wait_end() == -signal.SIGKILL
         assert formats_in(data) == [old] * (4 - done) + [DATA_FORMAT + 1] * done
@@ -282,7 +283,7 @@ def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) 
         assert "`contextstore cluster finalize`" in fleet.run("status")[1]
 
         code, text = fleet.run("finalize")
-        assert (code, "Feature level 1 → 2" in text) == (0, True), text
+        assert (code, f"Feature level {NEWEST} → {NEWEST + 1}" in text) == (0, True), text
         writers.wait_for_more()
         wait_until(
             lambda: all(
@@ -304,10 +305,10 @@ def test_w5_s4_replicas_stay_identical_during_a_rolling_upgrade(tmp_path: Path) 
         assert formats_in(tmp_path / "n3") == [DATA_FORMAT + 1] * 6
         with running_process(fleet.words("n3", fleet.ports["n3"], COMMAND), ready=False) as old:
             assert old.wait_end() == 2
-            assert "(feature level 2)" in "".join(old.errors)
+            assert f"(feature level {NEWEST + 1})" in "".join(old.errors)
         with running_process(fleet.words("n4", free_port(), COMMAND), ready=False) as newcomer:
             assert newcomer.wait_end() != 0
-            assert "the cluster is at level 2" in "".join(newcomer.errors)
+            assert f"the cluster is at level {NEWEST + 1}" in "".join(newcomer.errors)
     acknowledged = sum(map(len, writers.acknowledged.values()))
     print(
         f"{acknowledged} messages acknowledged through 5 replacements, none lost; {compared}"

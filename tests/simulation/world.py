@@ -28,13 +28,14 @@ from context_node.jobs.archive.archiver import Archiver
 from context_node.jobs.archive.cold import ColdReads
 from context_node.server.node import Node
 from context_node.server.options import NodeOptions
-from context_node.state.shard.commands import NEWEST, NewerRevision
+from context_node.state.shard.commands import NewerRevision
 from context_node.storage.disk import Outcome, Worker
 from simulation.archive import SimulatedArchive, SimulatedPostgres
 from simulation.loop import OWNER, Process, SimulatedLoop
 from simulation.network import Network, SimulatedTransport
 from simulation.validator import Validator
 from support.disks.power_cut_vfs import PowerCutDisk
+from support.releases import next_version
 
 SHARDS = 2
 SECRET = "a secret of all simulated nodes"
@@ -52,8 +53,8 @@ MAINTENANCE = MaintenanceLimits(
     interval_s=0.2,
 )
 START_MS = 1_700_000_000_000
-FIRST = max(1, NEWEST - 1)
-"""Revision of the state machine that all nodes start with."""
+FIRST = next_version.LEVEL - 1
+"""Revision of the state machine that all nodes start with. Only the next version has a newer."""
 
 
 @dataclass

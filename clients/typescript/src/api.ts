@@ -427,6 +427,8 @@ export interface components {
             expires_at?: string;
             /** @description The last message that is cleared. */
             cleared_seq?: number;
+            /** @description The user's other contexts get none of its messages up to here, because a fact of the profile was forgotten or replaced. */
+            withheld_seq?: number;
         };
         /**
          * PolicyResponse
@@ -605,9 +607,9 @@ export interface components {
         };
         /**
          * ProfileEntry
-         * @description A fact about a user. `sources` are the questions at which a model has remembered it, or the
-         *         entries that it has merged. If one of them is erased, so is the entry. `earlier_sources` are
-         *         those of the entries that it has corrected.
+         * @description A fact about a user. `sources` has each context in which this entry, or one that it has
+         *         replaced, was written, with the last message at that time. If such a context is purged, or loses
+         *         a message up to that one, the entry is erased.
          */
         ProfileEntry: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -619,11 +621,10 @@ export interface components {
              */
             inserted_at: string;
             sources: components["schemas"]["Source"][];
-            earlier_sources: components["schemas"]["Source"][];
         };
         /**
          * Source
-         * @description A message that a text was made from.
+         * @description A message of a context. An entry of a profile may come from any message up to it.
          */
         Source: {
             context_id: string;

@@ -12,7 +12,7 @@ export function ProfileButton({ context }: { context: ContextResponse }) {
   const scope = context.policy.recall?.scope;
   const user = scope && context.metadata[scope];
   if (!user && user !== 0) return null;
-  // The id names the tenant. As `context`, it would make its last question a fact's source.
+  // The id names the tenant. As `context`, it would make this conversation a fact's source.
   const query = { [`metadata.${scope}`]: `${user}`, prefix: context.id };
   return (
     <DialogButton class="link" label="profile" title="The user's profile">
@@ -37,7 +37,7 @@ function Entries({ query, close }: { query: Record<string, string>; close: () =>
     <>
       <p>
         Each new conversation of this user opens with these facts: {number(chars)} of{" "}
-        {number(profile.chars_max)} characters. Forgetting one also hides its source from the model.
+        {number(profile.chars_max)} characters. Forgetting one also keeps its sources from other conversations.
       </p>
       <ul class="profile" aria-label="Facts">
         {profile.entries.map(({ id, text, inserted_at, sources }) => (

@@ -1,15 +1,17 @@
 """Keeps a user's profile: one short list of facts, with which each new context of that user opens.
 
     entry = await profiles.remember(id, scope, "Lives in Oslo.", [3], [Source("chat-1", 12)], actor)
-    await profiles.forget(id, entry.id, [], actor)
+    await profiles.forget(id, scope, entry.id, [], actor)
 
-A profile is an ordinary context, and each entry one of its messages. Invariant: the source of an
-entry is marked before the entry exists, so that its erasure takes the entry along (H8).
+A profile is an ordinary context, and each entry one of its messages. Nothing tells which message a
+fact came from. So an entry keeps every chat in which it, or an entry that it replaced, was written.
+
+Invariants (H8): a source is marked before the entry exists, so that its erasure takes the entry
+along. The sources are withheld before an entry is forgotten or replaced, so a retry finds them.
 """
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
@@ -20,36 +22,27 @@ from context_node.service.contexts.writes import Writes
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, find_context
 from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.other_contexts import OtherContexts
 from context_node.service.search.profile_entries import read_entries
 from context_node.service.search.scopes import peers_of
 from context_node.state.api.errors import (
-    ContextNotFound,
-    ContextTombstoned,
     MessageNotFound,
 )
 from context_node.state.api.requests import Append, PolicyChoice, PutContext
 from context_node.state.api.searches import PROFILE_CHARS_MAX, ProfileEntry, Source
 from context_node.state.search.secrets import secrets_in
-from context_node.state.search.words import query_words
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.context import ACTIVE
-from context_node.state.shard.derived import EARLIER, MADE_FROM
+from context_node.state.shard.derived import MADE_FROM, latest_sources
 from context_node.state.shard.sharing import RecallScope
 from context_windows.errors import Unprocessable
-from context_windows.messages.texts import message_text
 from context_windows.preparation.new_messages import NewMessage
-from context_windows.window.ranges import merged
 
-SOURCES_MAX = 32
-"""Of an entry that has replaced many others, only the newest sources count."""
-
-QUESTIONS_MAX = 4
-"""The source of an entry is among so many of the newest questions."""
-
-TURN_MESSAGES_MAX, TURN_BYTES_MAX = 32, 4 << 20
-"""Of the turn of a source, so much is hidden at most."""
+SOURCES_MAX = 5_000
+"""Maximum number of sources in all entries of a profile together. Each question that opens a chat
+reads them."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -60,32 +53,29 @@ class Profiles(Operations):
     writes: Writes
     erasures: MessageErasures
     others: OtherContexts
+    withholdings: Withholdings
     histories: HistoryReader
     tenants: Tenants
     _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     @read(On.SHARD_REPLICA)
-    async def scope_of(self, context_id: str, text: str) -> tuple[RecallScope, list[Source]]:
-        """The scope of a context's recall, and the sources of a text that its model remembers: the
-        newest question, and a recent one with more of its words, as before "Remember that." Raises
-        `ContextNotFound`, and `Unprocessable` if it has no scope."""
+    async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
+        """The scope of a context's recall, and its last message. Raises `ContextNotFound`, and
+        `Unprocessable` if it has no scope."""
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
             raise Unprocessable(
                 "Memory is off in this conversation. It needs a recall with a scope, and that key"
                 ' in its metadata, without "memory": false.'
             )
-        visible, words = context.meta.visible(), {*query_words(text)}
-        asked = [seq for seq, _ in context.meta.history.questions if seq in visible]
-        ranges = merged((seq, seq) for seq in asked[-QUESTIONS_MAX:] if words)
-        shared = {
-            seq: sum(map(len, words.intersection(query_words(message_text(body)))))
-            for seq, body in await self.histories.read(
-                replica, context, ranges, bytes_max=TURN_BYTES_MAX, descending=True
-            )
-        }
-        best = sorted(shared, key=lambda seq: -shared[seq])[:1]
-        return peers.scope, [Source(context_id, seq) for seq in sorted({*best, *asked[-1:]})]
+        return peers.scope, Source(context_id, max(1, context.meta.last_seq))
+
+    @read(On.SHARD_REPLICA)
+    async def has_new_erasure(self, context_id: str) -> bool:
+        """Whether a context has lost a message since its newest question. Its model may have read
+        that message. Raises `ContextNotFound`."""
+        history = (await find_context(self.shards, context_id))[1].meta.history
+        return any(history.erased_version > version for _, version in history.questions[-1:])
 
     @read(On.SHARD_REPLICA)
     async def entries(self, profile_id: str) -> list[ProfileEntry]:
@@ -102,12 +92,12 @@ class Profiles(Operations):
         scope: RecallScope,
         text: str,
         replaces: Sequence[int],
-        sources: Sequence[Source],
+        asking: Sequence[Source],
         actor: Actor,
     ) -> ProfileEntry:
-        """Add an entry in place of those with the ids `replaces`. A text that the profile has
-        only gets the new sources, so a retry is safe. Raises `MessageNotFound`, and `Unprocessable`
-        for a secret or a full profile."""
+        """Add an entry in place of those with the ids `replaces`. `asking` has the chat whose model
+        writes it, if any. A text that the profile has only gets the new source, so a retry is safe.
+        Raises `MessageNotFound`, and `Unprocessable` for a secret or a full profile."""
         if secrets_in(text):
             raise Unprocessable(
                 "This looks like a key or a password, which is never remembered. Leave that out.",
@@ -117,57 +107,60 @@ class Profiles(Operations):
             entries = await self.entries(profile_id)
             entry = next((each for each in reversed(entries) if each.text == text), None)
             old = [each for each in entries if each.id in replaces or each.text == text]
+            sources = latest_sources([*(at for each in old for at in each.sources), *asking])
             if entry is None:
                 _check_change(entries, text, replaces)
-            if entry is None or not {*sources} <= {*entry.sources}:
-                entry = await self._add(profile_id, scope, text, *_inherited(old, text, sources))
-            old = [each for each in old if each != entry]
+            _check_sources([each for each in entries if each not in old], sources)
+            if replaced := [each for each in old if each.text != text]:
+                await self._withhold(scope, replaced, asking)
+            if entry is None or {*sources} != {*entry.sources}:
+                entry = await self._add(profile_id, scope, text, sources)
+            await self._check_no_erasure(profile_id, entry, old, asking, actor)
             for each in old:
-                await self.erasures.erase_message(profile_id, each.id, actor)
+                if each != entry:
+                    await self.erasures.erase_message(profile_id, each.id, actor)
         return entry
 
     @write(On.SHARD_LEADER)
     async def forget(
-        self, profile_id: str, id: int, asking: Sequence[Source], actor: Actor
+        self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase an entry, and hide the turns that it was made from, also in forks, except the
-        one that is `asking`. Raises `MessageNotFound`."""
-        entries = await self.entries(profile_id)
-        if (entry := next((each for each in entries if each.id == id), None)) is None:
-            raise _no_entry(id, entries)
-        tenant = self.tenants.of(profile_id)
-        for source in {*entry.sources, *entry.earlier_sources} - {*asking}:
-            if self.tenants.of(source.context_id) != tenant:
-                continue
-            forks, _ = await self.erasures.find_forks(source.context_id, source.seq, tenant)
-            for name in source.context_id, *forks:
-                with suppress(ContextNotFound, ContextTombstoned, MessageNotFound):
-                    await self.hide_turn(name, source.seq)
-        await self.erasures.erase_message(profile_id, id, actor)
+        """Erase an entry, and keep its sources and the `asking` chat from other chats. Raises
+        `MessageNotFound`."""
+        async with self._turns.setdefault(profile_id, asyncio.Lock()):
+            entries = await self.entries(profile_id)
+            if (entry := next((each for each in entries if each.id == id), None)) is None:
+                raise _no_entry(id, entries)
+            await self._withhold(scope, [entry], asking)
+            await self.erasures.erase_message(profile_id, id, actor)
 
-    @write(On.SHARD_LEADER)
-    async def hide_turn(self, context_id: str, seq: int) -> None:
-        """Hide a question with its answer, which may repeat it."""
-        replica, context = await find_context(self.shards, context_id)
-        last = min(context.meta.last_seq, seq + TURN_MESSAGES_MAX)
-        following = context.meta.branch.between(seq + 1, last) if seq in context.meta.branch else []
-        turn = [seq]
-        for at, body in await self.histories.read(
-            replica, context, following, bytes_max=TURN_BYTES_MAX
-        ):
-            message = msgspec.json.decode(body)
-            if message["role"] == "user" and any(one["type"] == "text" for one in message["parts"]):
-                break
-            turn.append(at)
-        await self.writes.hide(context_id, seq, True, turn)
+    async def _withhold(
+        self, scope: RecallScope, entries: Sequence[ProfileEntry], asking: Sequence[Source]
+    ) -> None:
+        # Some apps append the user's request only with its answer, so it may be the next message.
+        following = [Source(at.context_id, at.seq + 1) for at in asking]
+        sources = [at for each in entries for at in each.sources]
+        await self.withholdings.withhold(scope, [*sources, *following])
 
-    async def _add(
+    async def _check_no_erasure(
         self,
         profile_id: str,
-        scope: RecallScope,
-        text: str,
-        sources: list[Source],
-        earlier: list[Source],
+        entry: ProfileEntry,
+        old: Sequence[ProfileEntry],
+        asking: Sequence[Source],
+        actor: Actor,
+    ) -> None:
+        """Erase a new entry if an erasure that came just before it would have taken it along."""
+        kept = await self.entries(profile_id)
+        is_lost = any(each not in kept for each in old)
+        for source in asking:
+            is_lost |= await self.has_new_erasure(source.context_id)
+        if is_lost:
+            await self.erasures.erase_message(profile_id, entry.id, actor)
+            raise _source_erased()
+
+    async def _add(
+        self, profile_id: str, scope: RecallScope, text: str, sources: list[Source]
     ) -> ProfileEntry:
         await self.others.mark(scope, [each.context_id for each in sources])
         context = self.shards.replica_for(profile_id).context(profile_id)
@@ -177,27 +170,13 @@ class Profiles(Operations):
         await self.writes.put_context(
             profile_id, PutContext(policy=PolicyChoice("last_n"), default_metadata=fields)
         )
-        metadata = msgspec.to_builtins({MADE_FROM: sources, EARLIER: earlier})
+        metadata = msgspec.to_builtins({MADE_FROM: sources})
         message = NewMessage("user", [{"type": "text", "text": text}], metadata=metadata)
         seq = (await self.appends.append(profile_id, Append([message]))).last_seq
         added = next((each for each in await self.entries(profile_id) if each.id == seq), None)
         if added is None:
-            raise Unprocessable("A message that this was made from has been erased.")
+            raise _source_erased()
         return added
-
-
-def _inherited(
-    old: Sequence[ProfileEntry], text: str, own: Sequence[Source]
-) -> tuple[list[Source], list[Source]]:
-    """The `sources` and `earlier_sources` of an entry. A merge still says what the old entries did,
-    but a correction does not, so it outlives the chat that had the old fact."""
-    kept = [each for each in old if len(old) > 1 or each.text == text]
-    sources = [*(at for each in kept for at in each.sources), *own]
-    earlier = [at for each in old for at in (*each.earlier_sources, *each.sources)]
-    return (
-        [*dict.fromkeys(sources)][-SOURCES_MAX:],
-        [*dict.fromkeys(at for at in earlier if at not in sources)][-SOURCES_MAX:],
-    )
 
 
 def _check_change(entries: Sequence[ProfileEntry], text: str, replaces: Sequence[int]) -> None:
@@ -210,6 +189,22 @@ def _check_change(entries: Sequence[ProfileEntry], text: str, replaces: Sequence
             " Merge some entries into a shorter one, with the list of their ids as `replaces`, or"
             " forget one. Then try again."
         )
+
+
+def _check_sources(others: Sequence[ProfileEntry], sources: Sequence[Source]) -> None:
+    if len(sources) + sum([len(each.sources) for each in others]) > SOURCES_MAX:
+        raise Unprocessable(
+            f"The entries of this profile would have more than {SOURCES_MAX:,} sources, so nothing"
+            " was done. Forget an entry that was often replaced, and add its text again without"
+            " `replaces`."
+        )
+
+
+def _source_erased() -> Unprocessable:
+    return Unprocessable(
+        "A message that this fact may come from has been erased, so it was not remembered. If the"
+        " user says it again, add it without `replaces`."
+    )
 
 
 def _no_entry(id: int, entries: Sequence[ProfileEntry]) -> MessageNotFound:

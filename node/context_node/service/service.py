@@ -23,6 +23,7 @@ from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
+from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.profiles import Profiles
 from context_node.service.reads.ledger import Ledger
 from context_node.service.reads.lists import Lists
@@ -191,12 +192,20 @@ class Service:
             check_derived=self.erasures.check_derived,
         )
         self.deltas = Deltas(**common, appends=self.appends, preparer=preparer)
+        self.withholdings = Withholdings(
+            **common,
+            withdrawals=self.withdrawals,
+            files=self.files,
+            histories=histories,
+            tenants=self.tenants,
+        )
         self.profiles = Profiles(
             **common,
             appends=self.appends,
             writes=self.writes,
             erasures=self.erasures,
             others=others,
+            withholdings=self.withholdings,
             histories=histories,
             tenants=self.tenants,
         )
@@ -209,6 +218,7 @@ class Service:
             **common,
             loads=self.loads,
             erasures=self.erasures,
+            withholdings=self.withholdings,
             writes=self.writes,
             policies=self.policies,
             histories=histories,

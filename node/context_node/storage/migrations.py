@@ -42,7 +42,9 @@ class Migration:
     state: Scripts = Scripts()
 
 
-MIGRATIONS: Final[Sequence[Migration]] = ()
+MIGRATIONS: Final[Sequence[Migration]] = (
+    Migration(),  # `Sharing.withheld_seq`
+)
 """The oldest first. A released one never changes."""
 
 FIRST_FORMAT: Final = 2

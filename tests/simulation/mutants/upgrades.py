@@ -29,8 +29,8 @@ MUTANTS = (
         ),
         (
             REPLICA,
-            "is commands.AppendMessages and self.level() >= 2:",
-            "is commands.AppendMessages and self.revision >= 2:",
+            "is commands.AppendMessages and self.level() >= ",
+            "is commands.AppendMessages and self.revision >= ",
         ),
     ),
 )

@@ -77,8 +77,6 @@ class Chats:
         self.erased: defaultdict[str, set[str]] = defaultdict(set)
         """Markers, by context."""
         self.hidden: dict[str, set[int]] = {"chat": set()}
-        self.forgotten: defaultdict[str, set[int]] = defaultdict(set)
-        """The messages that may be hidden because an entry of a profile was forgotten."""
         self.cleared = {"chat": 0}
         self.billed = 0
         """The input tokens that answers have reported."""
@@ -347,7 +345,6 @@ class Chats:
                 assert not own or own[0] not in str(window), f"W11: the window has {seq}"
             elif message["parts"] and message.get("hidden"):
                 is_derived = "'compaction'" in str(message) or message["role"] == "tool"
-                is_derived |= seq in self.forgotten[context_id]
                 assert is_derived or seq <= cleared, f"W11: {seq}"
         for each in window["messages"]:  # The newest revision is in the window.
             if each.get("id") and not each.get("shortened"):

@@ -17,6 +17,9 @@ RELEASES = Path(__file__).parents[2] / "releases"
 OF_ONE_CLUSTER = frozenset({"incarnation", "archived_seq"})
 """Fields that a restore changes."""
 
+REMOVED = frozenset({"earlier_sources"})
+"""Fields that responses have lost. This one is now a part of `sources`."""
+
 QUOTING = "quoting"
 """The context whose window quotes other chats. Backups and the archive leave such quotes out."""
 
@@ -74,7 +77,7 @@ def _lines(value: Any) -> list[str]:
 def _within(value: Any, shape: Any) -> Any:
     """`value` without the fields that `shape` lacks."""
     if isinstance(value, dict) and isinstance(shape, dict):
-        names = shape.keys() - OF_ONE_CLUSTER
+        names = shape.keys() - OF_ONE_CLUSTER - REMOVED
         return {name: _within(value.get(name, "missing"), shape[name]) for name in names}
     if isinstance(value, list) and isinstance(shape, list) and len(value) == len(shape):
         return [_within(*pair) for pair in zip(value, shape, strict=True)]

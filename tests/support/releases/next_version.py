@@ -1,4 +1,4 @@
-"""Simulates the next version of Context Store for tests of upgrades, by planting a second revision
+"""Simulates the next version of Context Store for tests of upgrades, by planting a further revision
 of the state machine and a migration into the current source.
 
 The revision follows the rules in `state/shard/commands.py`: it adds a new command type, which is
@@ -16,11 +16,14 @@ if __name__ == "__main__":
 
 from support.contexts.planted import Mutant, plant
 
+LEVEL = 3
+"""The feature level of the next version."""
+
 MEMBER = "written_as"
 """The message member that only the next version writes."""
 
-KILL_AT = "KILL_AT_SCRIPT"
-"""A variable: the process kills itself after so many scripts of migrations, before the commit."""
+KILL_AT = "KILL_AT_DATABASE"
+"""A variable: the process kills itself in the migration of this database, before the commit."""
 
 _COPY = """
     CREATE TABLE copied(row_id INTEGER PRIMARY KEY, packed BLOB NOT NULL{});
@@ -34,16 +37,16 @@ _MIGRATION = f"""Migration(
 )"""
 _MIGRATIONS, _TABLES = "context_node.storage.migrations", "context_node.storage.databases.tables"
 _NEXT_FORMAT = (
-    (_MIGRATIONS, "Sequence[Migration]] = ()", f"Sequence[Migration]] = ({_MIGRATION},)"),
+    (_MIGRATIONS, ')\n"""The oldest first.', f'{_MIGRATION},)\n"""The oldest first.'),
     (
         _MIGRATIONS,
         "        database.execute(str(script))\n",
         "        database.execute(str(script))\n"
-        "        import os\n"
-        "        migrate.scripts = getattr(migrate, 'scripts', 0) + 1\n"
-        f"        if migrate.scripts == int(os.environ.get('{KILL_AT}', 0)):\n"
-        "            database.cache_flush()\n"
-        "            os.kill(os.getpid(), 9)\n",
+        "    import os\n"
+        "    migrate.databases = getattr(migrate, 'databases', 0) + 1\n"
+        f"    if migrate.databases == int(os.environ.get('{KILL_AT}', 0)):\n"
+        "        database.cache_flush()\n"
+        "        os.kill(os.getpid(), 9)\n",
     ),
     (_TABLES, "packed BLOB NOT NULL);", f"packed BLOB NOT NULL, {_COLUMN});"),
     (_TABLES, "INTO messages VALUES(?,?)", "INTO messages VALUES(?,?,'next')"),
@@ -60,15 +63,19 @@ _NEXT_FORMAT = (
 )
 
 NEXT_VERSION = Mutant(
-    "a second revision of the state machine",
+    "a further revision of the state machine",
     "S4",
     (
         *_NEXT_FORMAT,
-        ("context_node.state.shard.commands", "NEWEST: Final = 1\n", "NEWEST: Final = 2\n"),
         (
             "context_node.state.shard.commands",
-            "SINCE: Final[Mapping[type, int]] = {}\n",
-            "SINCE: Final[Mapping[type, int]] = {AppendMessages2: 2}\n",
+            f"NEWEST: Final = {LEVEL - 1}\n",
+            f"NEWEST: Final = {LEVEL}\n",
+        ),
+        (
+            "context_node.state.shard.commands",
+            "SINCE: Final[Mapping[type, int]] = {",
+            f"SINCE: Final[Mapping[type, int]] = {{AppendMessages2: {LEVEL}, ",
         ),
         (
             "context_node.state.shard.commands",
@@ -98,7 +105,7 @@ NEXT_VERSION = Mutant(
             "context_node.cluster.replication.replica",
             "        if self.write_error is not None:\n",
             "        from context_node.state.shard import commands\n"
-            "        if type(command) is commands.AppendMessages and self.level() >= 2:\n"
+            f"        if type(command) is commands.AppendMessages and self.level() >= {LEVEL}:\n"
             "            command = commands.AppendMessages2(*(getattr(command, name) for name in "
             "commands.AppendMessages.__struct_fields__))\n"
             "        if self.write_error is not None:\n",

@@ -98,6 +98,8 @@ class Conversation:
     head_seq: int | None = None
     """The last message of the active branch, if the file names it."""
     is_deleted: bool = False
+    withheld_seq: int = 0
+    """The user's other chats must not get its messages up to here."""
     notes: Counter[str] = field(default_factory=Counter, compare=False)
     """How the file was interpreted, counted by a plural noun."""
 
@@ -416,6 +418,9 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     head_seq = seqs.get(head_seq, head_seq) if type(head_seq) is int else head_seq
     if head_seq is not None and not (type(head_seq) is int and 0 <= head_seq <= len(messages)):
         raise InvalidRecord(f"`head_seq` must be a number from 0 to {len(messages)}.")
+    if type(withheld := others.pop("withheld_seq", 0)) is not int:
+        raise InvalidRecord("`withheld_seq` must be the number of a message.")
+    withheld_seq = max([new for old, new in seqs.items() if old <= withheld], default=0)
     config = {key: others.pop(key) for key in CONFIG_FIELDS if key in others}
     for key, (shape, check) in PREAMBLE_FIELDS.items():
         with suppress(KeyError, msgspec.ValidationError, FormatError):
@@ -438,6 +443,7 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         named_policy=named,
         head_seq=head_seq,
         is_deleted=is_deleted,
+        withheld_seq=withheld_seq if len(seqs) > 1 else withheld,
         notes=reader.notes,
     )
 

@@ -19,7 +19,8 @@ class ProfileEntry:
     inserted_at: str
     """RFC 3339 in UTC."""
     sources: list[tuple[str, int]]
-    """The id of the context and the seq of each question at which a model has remembered it."""
+    """The id of each context in which it, or an entry that it has replaced, was written, and the
+    seq of the last message at that time."""
 
 
 class ProfileCalls:

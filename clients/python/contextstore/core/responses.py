@@ -93,6 +93,9 @@ class ContextInfo:
     """When it is purged unless it gets a write."""
     cleared_seq: int = 0
     """The last message that `clear` has hidden; 0 if there is none."""
+    withheld_seq: int = 0
+    """The user's other chats get none of its messages up to here, because a fact was forgotten or
+    replaced."""
 
 
 @dataclass(frozen=True)

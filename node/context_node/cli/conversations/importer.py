@@ -126,6 +126,8 @@ class Importer:
         is_at_end = done < len(messages) or head_seq == done
         if is_at_end and conversation.head_seq not in (None, len(messages)):
             await self._switch(path, conversation.head_seq, len(messages))
+        if conversation.withheld_seq:
+            await self._client.request("PUT", path, {"withheld_seq": conversation.withheld_seq})
         if conversation.is_deleted:
             await self._client.request("DELETE", path)
 

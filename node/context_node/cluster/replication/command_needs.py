@@ -43,6 +43,7 @@ from context_node.state.shard.commands import (
     Tombstone,
     UseArchive,
     WithdrawQuotes,
+    WithholdMessages,
     returning,
 )
 from context_node.state.shard.context import (
@@ -83,6 +84,7 @@ MakesRoom = (
     | ShareContext
     | BeginWithdrawal
     | WithdrawQuotes
+    | WithholdMessages
     | EndWithdrawals
 )
 """Commands that a full disk still takes: they let data go, or need almost no space."""
@@ -116,6 +118,7 @@ WithoutKey = (
     | CountCuts
     | ShareContext
     | WithdrawQuotes
+    | WithholdMessages
 )
 """Commands for a context that have no idempotency key."""
 

@@ -70,7 +70,7 @@ async def put_context(
     is_created, view = await call.service.writes.put_context(context_id, _put(call, body, key))
     if is_created:
         call.report_created(context_id)
-    return shown_context(call, view)
+    return shown_context(call, await _withheld(call, view, body))
 
 
 @routes.add("GET", CONTEXT, READ, PATH, errors=(404,))
@@ -129,7 +129,7 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
     context_id = call.service.writes.new_id(identity.prefix, identity.key_id, key)
     view = (await call.service.writes.put_context(context_id, operation)).view
     call.report_created(view.id)
-    return shown_context(call, view)
+    return shown_context(call, await _withheld(call, view, body))
 
 
 @routes.add("POST", CONTEXT + "/fork", WRITE, PATH, statuses=(201,), is_body_optional=True)
@@ -175,6 +175,14 @@ async def switch_branch(
         case _:
             raise InvalidRequest("Give exactly one of head, before and through.", field="head")
     return shown_context(call, await call.service.writes.switch_branch(context_id, operation))
+
+
+async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
+    """The context after the body's `withheld_seq` was applied."""
+    if not body.withheld_seq:
+        return view
+    await call.service.withholdings.withhold_turns({view.id: body.withheld_seq})
+    return await call.service.reads.get_context(view.id)
 
 
 def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:

@@ -96,7 +96,7 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
         await call.service.other_contexts.mark(peers.scope, [other])
         context_id, branch = other, "visible"
     page = await call.service.reads.page(
-        context_id, from_seq, query.limit, is_descending, query.local, branch
+        context_id, from_seq, query.limit, is_descending, query.local, branch, is_other
     )
     if is_other and page.messages:
         first_seq = min(msgspec.json.decode(page.messages[at])["seq"] for at in (0, -1))

@@ -30,14 +30,15 @@ async def remember(
 ) -> ProfileEntry:
     """Add an entry to a user's profile, or replace some.
 
-    With a `context`, its newest question is the source of the entry. A retry is safe. The key
-    needs the scopes `read` and `write`."""
+    With a `context`, that context becomes a source of the entry. The entry also keeps the sources
+    of those that it replaces, and other contexts no longer get quotes of these. A retry is safe.
+    The key needs the scopes `read` and `write`."""
     auth.require(call.identity, READ, "A change of a profile")
     if not (text := " ".join(body.text.split())):
         raise InvalidRequest("text is blank; give the fact to remember.", field="text")
-    scope, sources = await _scope(call, query, filters, text)
+    scope, asking = await _scope(call, query, filters)
     return await call.service.profiles.remember(
-        scope.profile_id, scope, text, body.replaces, sources, call.actor()
+        scope.profile_id, scope, text, body.replaces, asking, call.actor()
     )
 
 
@@ -45,21 +46,22 @@ async def remember(
 async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
     """Erase an entry of a user's profile.
 
-    It leaves all windows. The turns that it was made from are hidden from the model, so that recall
-    does not bring them back."""
+    It leaves all windows. Other contexts no longer get quotes of its sources, or of the `context`
+    that asks, up to the end of those turns."""
     scope, asking = await _scope(call, query, filters)
-    await call.service.profiles.forget(scope.profile_id, seq, asking, call.actor())
+    await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())
 
 
 async def _scope(
-    call: Call, query: ProfileQuery, filters: dict[str, str], fact: str = ""
+    call: Call, query: ProfileQuery, filters: dict[str, str]
 ) -> tuple[RecallScope, list[Source]]:
     if len(filters) + bool(query.context) != 1 or "" in filters.values():
         text = "Name the user by one metadata.KEY=VALUE, such as metadata.user=42, or by a context."
         raise InvalidRequest(text, field="metadata")
     if query.context:
         auth.check_context(call.identity, query.context)
-        return await call.service.profiles.scope_of(query.context, fact)
+        scope, source = await call.service.profiles.scope_of(query.context)
+        return scope, [source]
     prefix = auth.listed_prefix(call.identity, query.prefix)
     auth.check_context(call.identity, query.prefix if prefix is None else prefix)
     ((key, value),) = filters.items()

@@ -91,6 +91,9 @@ class ContextBody(SettingsBody, frozen=True):
     metadata: MetadataObject | None = None
     recount: bool | None = None
     """Recount the window, also given counts."""
+    withheld_seq: Count | None = None
+    """Keep the messages up to the end of this one's turn from the user's other contexts. That
+    cannot be undone. An import uses it."""
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

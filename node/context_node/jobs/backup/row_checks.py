@@ -230,7 +230,7 @@ def _meta_problem(meta: ContextMeta) -> str:
         *[number for each in meta.opened for number in (each.revision, each.saved_at_ms)],
         *(meta.history.overlapped_seq, meta.history.size_bytes, meta.history.erased_version),
         *(meta.history.grown_seq, run.number, run.count, run.failures),
-        meta.history.recounted_seq,
+        *(meta.history.recounted_seq, meta.sharing.withheld_seq),
         *(
             meta.rows.patched_bytes,
             meta.rows.patched_revision,

@@ -252,17 +252,15 @@ class Writes(Operations):
         return find_view(replica, context_id)
 
     @write(On.SHARD_LEADER)
-    async def hide(
-        self, context_id: str, seq: int, hidden: bool, others: Sequence[int] = ()
-    ) -> Rewritten:
-        """Hide a message, the results of its calls and `others` from the model, or show them again.
-        Raises `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `Unprocessable`
-        above `RANGES_MAX`."""
+    async def hide(self, context_id: str, seq: int, hidden: bool) -> Rewritten:
+        """Hide a message and the results of its calls from the model, or show them again. Raises
+        `MessageNotFound`, `ContextTombstoned`, `ArchiveUnavailable`, and `Unprocessable` above
+        `RANGES_MAX`."""
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
             meta = context.meta
             check_seq(meta, seq)
-            seqs = *await self.loader.with_results(replica, context, seq), *others
+            seqs = await self.loader.with_results(replica, context, seq)
             ranges = merged((at, at) for at in seqs)
             if not hidden:
                 return old.with_shown(old.hidden_with(seq, ranges), meta.version + 1)

@@ -354,13 +354,13 @@ class Files(Operations):
         await asyncio.sleep(at_s - now_s)
 
     @read(On.SHARD_REPLICA)
-    async def cancel_forks(self, shard: int, source_id: str) -> None:
-        """End the uploads of the forks of a context that are being copied into a shard. They begin
-        again."""
+    async def cancel_forks(self, shard: int, source_ids: list[str]) -> None:
+        """End the uploads of the forks of these contexts that are being copied into a shard. They
+        begin again."""
         replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):
-            if load.source_id == source_id:
+            if load.source_id in source_ids:
                 await self.end_upload(load.context_id, name)
 
     @write(On.SHARD_LEADER)

@@ -43,7 +43,7 @@ from context_node.state.shard.commands import (
     StoredMessage,
 )
 from context_node.state.shard.context import Context
-from context_node.state.shard.derived import named_sources
+from context_node.state.shard.derived import is_lost, named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.storage.errors import StorageError
@@ -97,23 +97,31 @@ class MessageErasures(Operations):
     ) -> list[int]:
         """On the leader: erase the messages of a context that name an erased one as their source.
         Returns their seqs. Raises `ArchiveUnavailable`."""
-        found = []
-        for seq, sources in await self._derived(context_id, 1):
-            if any({0, each.seq} & {*erased.get(each.context_id, ())} for each in sources):
-                found += [seq, *(await self.erase_message(context_id, seq, actor)).derived]
-        return sorted({*found})
+        found = set[int]()
+        # An entry of a profile may be replaced in the meantime, and pass its sources on.
+        while lost := [
+            seq
+            for seq, sources in await self._derived(context_id, 1)
+            if seq not in found
+            and any(is_lost(at, erased.get(at.context_id, ()), context_id) for at in sources)
+        ]:
+            for seq in lost:
+                found.update([seq, *(await self.erase_message(context_id, seq, actor)).derived])
+        return sorted(found)
 
     async def check_derived(self, context_id: str, first_seq: int) -> None:
         """On the leader, after an append: erase what it has brought of a message that was erased
         since it was read. If that message's shard is down, it cannot erase anything either."""
         with suppress(ApiError, TimeoutError):
-            named = {at for _, own in await self._derived(context_id, first_seq) for at in own}
+            derived = await self._derived(context_id, first_seq)
+            named = {at for _, sources in derived for at in sources}
             tenant = self.withdrawals.tenants.of
             ids = {at.context_id for at in named if tenant(at.context_id) == tenant(context_id)}
             async with asyncio.timeout(FORKS_WAIT_S):
                 erased = dict(zip(ids, await gather_all(map(self.erased_in, ids)), strict=True))
-            if any({0, at.seq} & {*erased.get(at.context_id, ())} for at in named):
-                await self.erase_derived(context_id, erased)
+            for seq, sources in derived:
+                if any({0, at.seq} & {*erased.get(at.context_id, ())} for at in sources):
+                    await self.erase_message(context_id, seq)
 
     @read(On.SHARD_REPLICA)
     async def erased_in(self, context_id: str) -> list[int]:
@@ -147,7 +155,7 @@ class MessageErasures(Operations):
         try:
             async with asyncio.timeout(FORKS_WAIT_S):
                 shards = range(self.shards.count)
-                await gather_all(self.files.cancel_forks(shard, context_id) for shard in shards)
+                await gather_all(self.files.cancel_forks(shard, [context_id]) for shard in shards)
                 forks, cursor = await self.lists.list_contexts(request)
         except (ApiError, StorageError, TimeoutError):
             return [], False

@@ -56,11 +56,13 @@ class Reads(Operations):
         descending: bool,
         local: int | None = None,
         branch: Shown = "active",
+        is_shared: bool = False,
     ) -> Page:
         """Up to `limit` messages of a branch from `from_seq` on. A negative `from_seq` counts from
-        the end; None is the first message, or the newest if `descending`."""
+        the end; None is the first message, or the newest if `descending`. With `is_shared`, the
+        page is for the model of another context."""
         replica, context = await find_context(self.shards, context_id, local)
-        shown = shown_branch(context.meta, branch)
+        shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
         start = from_seq
         if start is None:
             start = shown.head if descending else 1

@@ -255,13 +255,11 @@ class OtherContexts(Operations):
     ) -> list[int]:
         """Those that a model may get. Whatever changes that from now on withdraws them."""
         meta = context.meta
-        if peers.scope not in meta.sharing.shared_in or not peers.has(
-            context.id, meta, self.tenants
-        ):
+        shown = peers.shown(context.id, meta, self.tenants)
+        if shown is None or peers.scope not in meta.sharing.shared_in:
             return []
-        visible = meta.visible()
         left_out = {*erased_seqs(meta.history.erasures), *[each.seq for each in meta.opened]}
-        return [seq for seq in seqs if seq in visible and seq not in left_out]
+        return [seq for seq in seqs if seq in shown and seq not in left_out]
 
 
 def source_scores(

@@ -6,12 +6,12 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.state.api.searches import ProfileEntry
 from context_node.state.shard.context import ACTIVE
-from context_node.state.shard.derived import EARLIER, MADE_FROM, listed_sources
+from context_node.state.shard.derived import entry_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_windows.messages.texts import said_text
 from context_windows.window.ranges import merged, without
 
-READ_BYTES_MAX = 1 << 20
+READ_BYTES_MAX = 4 << 20
 """Only an app that appends to the context itself can make it so large."""
 
 
@@ -27,6 +27,5 @@ async def read_entries(
     for seq, body in await histories.read(replica, context, ranges, bytes_max=READ_BYTES_MAX):
         message = msgspec.json.decode(body)
         if text := said_text(message["parts"]):
-            sources = listed_sources(message, MADE_FROM), listed_sources(message, EARLIER)
-            entries.append(ProfileEntry(seq, text, message["inserted_at"], *sources))
+            entries.append(ProfileEntry(seq, text, message["inserted_at"], entry_sources(message)))
     return entries

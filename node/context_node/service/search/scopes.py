@@ -4,14 +4,22 @@ Invariant: a scope has the contexts of one tenant (S6), whatever their metadata 
 key asks.
 """
 
+from collections.abc import AsyncGenerator
+
 import msgspec
 
-from context_node.service.lookups import Tenants
-from context_node.state.api.requests import FORKED_FROM
+from context_node.cluster.replication.replica import Replica
+from context_node.service.lookups import Tenants, pause
+from context_node.service.positions import find_positions
+from context_node.state.api.requests import FORKED_FROM, ListContexts
 from context_node.state.api.searches import SearchContexts
-from context_node.state.shard.context import ACTIVE, Context, ContextMeta
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.context import ACTIVE, Context, ContextMeta, read_meta
+from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.policies import Policy, recall_for
-from context_node.state.shard.sharing import RecallScope, scope_value
+from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes, scope_value
+
+CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
@@ -32,6 +40,12 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
             and tenants.of(context_id) == self.scope.tenant
         )
 
+    def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
+        """The messages of a context that the asking model may get; None if it is no peer."""
+        if not self.has(context_id, meta, tenants):
+            return None
+        return meta.visible() if context_id == self.own_id else meta.shared()
+
     def search(self, text: str, limit: int) -> SearchContexts:
         """A search that covers at least these contexts."""
         scope = self.scope
@@ -45,6 +59,24 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
     if key is None or (value := scope_value(meta.metadata, key)) is None:
         return None
     return Peers(RecallScope(tenants.of(context.id), key, value), _origins(context.id, meta))
+
+
+async def chats_in_scope(
+    replica: Replica, scope: RecallScope, tenants: Tenants
+) -> AsyncGenerator[tuple[str, ContextMeta], None]:
+    """The stored chats of a shard whose metadata names the scope, in the order of their ids. That
+    includes deleted chats, and those with `"memory": false`."""
+    wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
+    after = None
+    while True:
+        await pause(replica)
+        if not (found := await find_positions(replica, wanted, after, CHATS_PER_SLICE)):
+            return
+        ids, after = [name for _, name in found if not is_profile(name)], found[-1]
+        for context_id, _, record in sorted(replica.store.records(ids)):
+            meta = read_meta(record)
+            if scope in named_scopes(tenants.of(context_id), meta.metadata):
+                yield context_id, meta
 
 
 def _origins(context_id: str, meta: ContextMeta) -> frozenset[str]:

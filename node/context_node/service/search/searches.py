@@ -60,6 +60,7 @@ from context_node.state.shard.context import (
     read_meta,
     rowid,
 )
+from context_node.state.shard.derived import named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.sharing import title_of
@@ -218,8 +219,8 @@ class Searches(Operations):
     ) -> ShardMatches:
         """As `search_shard`, for these terms of the request's text."""
         self._check_search_is_on()
-        is_wanted = None if peers is None else partial(peers.has, tenants=self.tenants)
-        chosen, has_all = await choose_contexts(replica, request, self.shards.count, is_wanted)
+        shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
+        chosen, has_all = await choose_contexts(replica, request, self.shards.count, shown)
         histories = [each.searched for each in chosen]
         await _reserve_matches(terms, sum([each.messages for each in histories]))
         found, counts = await match_words(replica, histories, terms, await _titles(chosen))
@@ -334,8 +335,10 @@ class Searches(Operations):
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """None if only the hash of one of its words has matched. With the text `before` it, its
-        secrets are masked."""
+        """None if only the hash of one of its words has matched. With the text `before` it, it is
+        for another context, which gets no secrets, and no results of history tools."""
+        if before is not None and named_sources(body, hit.context_id):
+            return None
         message, whole = msgspec.json.decode(body), message_text(body)
         whole = whole if before is None else all_masked([before, whole])[1]
         text, highlights = snippet(whole, weights)
@@ -363,11 +366,11 @@ async def choose_contexts(
     replica: Replica,
     request: SearchContexts,
     shards: int,
-    is_wanted: Callable[[str, ContextMeta], bool] | None = None,
+    shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
     """The shard's share of the contexts of a search, the newest first, and whether those are all
-    that it has. With `is_wanted` they are for a model: without hidden messages, and titles."""
+    that it has. With `shown` they are for a model: only those messages, and no titles."""
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
     )
@@ -381,10 +384,10 @@ async def choose_contexts(
             if context_id not in found or not wanted.matches(context_id, found[context_id][1]):
                 continue  # It has changed between two slices.
             ordinal, meta, tail = found[context_id]
-            if is_wanted is None:
+            if shown is None:
                 branch, title = meta.branch, title_of(meta.metadata)
-            elif is_wanted(context_id, meta):
-                branch, title = meta.visible(), ""
+            elif (for_model := shown(context_id, meta)) is not None:
+                branch, title = for_model, ""
             else:
                 continue
             searched = Searched(ordinal, meta, branch, tail)

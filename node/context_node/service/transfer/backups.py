@@ -31,6 +31,7 @@ from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
 from context_node.service.policies import NamedPolicies, check_numbers, check_total_size
 from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
 from context_node.state.api.errors import FileNotFound, Stale, Unavailable, accepted
@@ -77,6 +78,7 @@ class Backups(Operations):
 
     loads: Loads
     erasures: MessageErasures
+    withholdings: Withholdings
     writes: Writes
     policies: NamedPolicies
     histories: HistoryReader
@@ -284,6 +286,7 @@ class Backups(Operations):
             await purge_all(replica, purges)
         for name, seq in erasures:
             if seq:
+                await self.withholdings.withhold_restored(replica, name, seq)
                 await self.erasures.erase_restored(replica, name, restored, seq, actor)
 
     @write(On.SHARD_LEADER)

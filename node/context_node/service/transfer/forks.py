@@ -85,6 +85,8 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
     seq: int
     version: int
     """The fork has the source's windows up to here."""
+    withheld_seq: int = 0
+    """The fork's `Sharing.withheld_seq`. If the source withholds more, the copy begins again."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -243,7 +245,8 @@ class Forks(Operations):
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq, too_old = window.rewrites, window.changed_seq, window.too_old
             old.window.trimmed_for = window.trimmed_for
-        point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version)
+        withheld_seq = min(old.sharing.withheld_seq, seq)
+        point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version, withheld_seq)
         source = _unchanged(replica, source_id, point)
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
         await replica.flusher.stored()
@@ -320,6 +323,8 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
         raise not_found(source_id)
     if len(source.meta.history.erasures) != point.erasures:
         raise Stale("A message of the source was just erased.")
+    if min(source.meta.sharing.withheld_seq, point.seq) != point.withheld_seq:
+        raise Stale("A fact of the source was just forgotten.")
     return source
 
 
@@ -349,7 +354,7 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
     meta.version, meta.revision = version, 1
     meta.tree = replace(meta.tree, pins=(), omitted=tuple(without([(1, point.seq)], branch.ranges)))
     meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)
-    meta.sharing = Sharing(received_seq=old.sharing.received_seq)
+    meta.sharing = Sharing(received_seq=old.sharing.received_seq, withheld_seq=point.withheld_seq)
     history, window = meta.history, meta.window
     history.prompt_seq, history.usage = prompt_seq, ()
     # No archive has had the text of its copies.

@@ -65,22 +65,21 @@ PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A message that a text was made from."""
+    """A message of a context. An entry of a profile may come from any message up to it."""
 
     context_id: str
     seq: Seq
 
 
 class ProfileEntry(msgspec.Struct, frozen=True):
-    """A fact about a user. `sources` are the questions at which a model has remembered it, or the
-    entries that it has merged. If one of them is erased, so is the entry. `earlier_sources` are
-    those of the entries that it has corrected."""
+    """A fact about a user. `sources` has each context in which this entry, or one that it has
+    replaced, was written, with the last message at that time. If such a context is purged, or loses
+    a message up to that one, the entry is erased."""
 
     id: Seq
     text: str
     inserted_at: Timestamp
     sources: list[Source]
-    earlier_sources: list[Source]
 
 
 class Profile(msgspec.Struct, frozen=True):

@@ -115,6 +115,9 @@ class ContextView(msgspec.Struct, frozen=True):
     expires_at: Timestamp | UnsetType = UNSET
     cleared_seq: Count | UnsetType = UNSET
     """The last message that is cleared."""
+    withheld_seq: Count | UnsetType = UNSET
+    """The user's other contexts get none of its messages up to here, because a fact of the profile
+    was forgotten or replaced."""
 
 
 class StoredContext(NamedTuple):

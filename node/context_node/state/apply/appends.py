@@ -54,6 +54,7 @@ from context_node.state.shard.message_ids import (
 from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.policies import first_config
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
+from context_node.state.shard.sharing import continues_withheld_turn
 from context_windows.compaction.lists import without_entries
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
@@ -578,6 +579,9 @@ def _record_message(
         opened_version,
         precedes,
     )
+    withheld_seq = meta.sharing.withheld_seq
+    if withheld_seq and continues_withheld_turn(withheld_seq, meta.tree, seq, info):
+        meta.sharing = msgspec.structs.replace(meta.sharing, withheld_seq=seq)
     if seq == 1 or not message.at_ms or at_ms > meta.last_message_at_ms:
         meta.last_message_at_ms = at_ms
     if message.role == "user":

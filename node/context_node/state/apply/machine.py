@@ -43,6 +43,7 @@ from context_node.state.apply.withdrawals import (
     share,
     shared_state,
     withdraw_quotes,
+    withhold,
 )
 from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
@@ -93,6 +94,7 @@ from context_node.state.shard.commands import (
     Tombstone,
     UseArchive,
     WithdrawQuotes,
+    WithholdMessages,
 )
 from context_node.state.shard.context import (
     ACTIVE,
@@ -183,6 +185,8 @@ class Machine(ShardState):
                 return erase(self, command, found)
             case ShareContext():
                 share(self, command)
+            case WithholdMessages():
+                withhold(self, command)
             case BeginWithdrawal():
                 begin_withdrawal(self, index, command)
             case WithdrawQuotes():
@@ -428,6 +432,8 @@ def _needs_open_shard(command: Command) -> bool:
     """Whether a running restore refuses the command. It repeats erasures itself."""
     if isinstance(command, Purge | EraseMessage):
         return command.actor.cause != "restore"
+    if isinstance(command, WithholdMessages):
+        return False
     if isinstance(command, LoadRows):
         return command.start is not None
     return isinstance(command, ContextCommand | NoteArchived)

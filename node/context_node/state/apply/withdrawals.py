@@ -9,7 +9,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.state.api.errors import Stale
-from context_node.state.shard.commands import BeginWithdrawal, ShareContext, Shared, WithdrawQuotes
+from context_node.state.shard.commands import (
+    BeginWithdrawal,
+    ShareContext,
+    Shared,
+    WithdrawQuotes,
+    WithholdMessages,
+)
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import Hiding
@@ -30,12 +36,26 @@ def share(state: ShardState, command: ShareContext) -> None:
         state.changes.touch(context)
 
 
+def withhold(state: ShardState, command: WithholdMessages) -> None:
+    """This is no activity of the context, so its retention goes on. The new revision makes backups
+    and the archive copy its record."""
+    context = state.existing(command)
+    meta = context.meta
+    has_grown = meta.last_seq > command.last_seq
+    through_seq = max(command.through_seq, meta.last_seq if has_grown else 0)
+    if through_seq > meta.sharing.withheld_seq:
+        meta.sharing = replace(meta.sharing, withheld_seq=through_seq)
+        meta.revision += 1
+        state.changes.touch(context)
+
+
 class SharedState(NamedTuple):
     """All that decides whether the quotes of a context may stay."""
 
     status: int
     erasures: int
     hiding: Hiding | None
+    withheld_seq: int
     is_in_scopes: tuple[bool, ...]
 
 
@@ -44,7 +64,10 @@ def shared_state(context: Context | None) -> SharedState | None:
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
     is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
-    return SharedState(meta.status, len(meta.history.erasures), meta.history.hiding, is_in_scopes)
+    history, withheld_seq = meta.history, meta.sharing.withheld_seq
+    return SharedState(
+        meta.status, len(history.erasures), history.hiding, withheld_seq, is_in_scopes
+    )
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:

@@ -540,6 +540,14 @@ class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
     sources: tuple[str, ...]
 
 
+class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
+    """Keep the messages up to `through_seq` from other contexts. The leader has looked for the end
+    of that turn up to `last_seq`. If the context has grown since, all its messages are withheld."""
+
+    through_seq: int
+    last_seq: int
+
+
 class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
     """No context has the quotes any more that the entries with these indexes have withdrawn."""
 
@@ -574,6 +582,7 @@ ContextCommand = (
     | FinishLoad
     | ShareContext
     | WithdrawQuotes
+    | WithholdMessages
 )
 PreparedCommand = (
     AppendMessages
@@ -626,11 +635,11 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 1
+NEWEST: Final = 2
 """The newest revision that this version understands, and the feature level of the clusters that it
 creates."""
 
-SINCE: Final[Mapping[type, int]] = {}
+SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
 """The revisions of commands that came after the first."""
 
 

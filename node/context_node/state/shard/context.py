@@ -271,6 +271,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
+    def shared(self) -> Branch:
+        """The messages that the model of another context may get."""
+        return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
+
     def is_visible(self, seq: int) -> bool:
         """Whether `visible` has a message. Quick for the newest one."""
         is_head = seq == self.head_seq and self.history.hiding is None
@@ -661,7 +665,7 @@ def exported_record(record: bytes) -> bytes:
     if sharing == NOT_SHARING:
         return record
     window = _windows.decode(stored.window)
-    meta.sharing = Sharing(sharing.shared_in, received_seq=sharing.received_seq)
+    meta.sharing = replace(sharing, received_in=None, has_no_profile=False)
     if blocks := shared_blocks(window.extents):
         meta.window.tokens -= sum([block.tokens for block in blocks])
         window.extents, window.stable_count = without_shared(window.extents, window.stable_count)

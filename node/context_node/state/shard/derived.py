@@ -6,7 +6,7 @@ These are the results of the clients' history tools, and the entries of a profil
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -19,8 +19,10 @@ from context_windows.messages.texts import passages
 from context_windows.window.ranges import Range, merged
 
 MADE_FROM: Final = "made_from"
-EARLIER: Final = "earlier_sources"
-"""The fields of an entry's metadata that have its `sources` and its `earlier_sources`."""
+"""The field of an entry's metadata that has its `sources`."""
+
+_EARLIER: Final = "earlier_sources"
+"""Data of 0.1 has the sources of corrected entries in a second field."""
 
 RANGES_MAX: Final = 64
 """Beyond so many, the oldest ranges are joined with all that is between them."""
@@ -61,7 +63,7 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
         return set()
     message = msgspec.json.decode(body)
     if is_profile(own_id):
-        return {*listed_sources(message, MADE_FROM)}
+        return {*entry_sources(message)}
     found = set[Source]()
     for passage in passages(message["parts"], (RESULT, CALL_AND_RESULT)):
         for text in _results(passage.piece.value, 0) if passage.kind == RESULT else ():
@@ -70,11 +72,30 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
     return found
 
 
-def listed_sources(entry: Mapping[str, Any], field: str) -> list[Source]:
-    """Those in a field of the metadata of a profile's message."""
-    with suppress(msgspec.ValidationError):  # An app has written something else there.
-        return msgspec.convert(entry["metadata"].get(field, ()), list[Source])
-    return []
+def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
+    """Whether a message of the context `own_id` must be erased, because the context of its source
+    has just lost these messages, or with 0 all. An entry of a profile may come from any message up
+    to its source."""
+    if is_profile(own_id):
+        return any(seq <= source.seq for seq in erased)
+    return 0 in erased or source.seq in erased
+
+
+def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
+    """The sources in the metadata of a profile's message."""
+    found = list[Source]()
+    for field in _EARLIER, MADE_FROM:
+        with suppress(msgspec.ValidationError):  # An app has written something else there.
+            found += msgspec.convert(entry["metadata"].get(field, ()), list[Source])
+    return latest_sources(found)
+
+
+def latest_sources(sources: Iterable[Source]) -> list[Source]:
+    """One source for each context: the one with the highest seq."""
+    seqs: dict[str, int] = {}
+    for each in sources:
+        seqs[each.context_id] = max(each.seq, seqs.get(each.context_id, 0))
+    return [Source(context_id, seq) for context_id, seq in seqs.items()]
 
 
 def _results(value: Any, depth: int) -> Iterator[str]:

@@ -10,7 +10,10 @@ from typing import Any, Final
 
 import msgspec
 
+from context_node.state.shard.branches import Tree
 from context_node.state.shard.index_terms import scalar_text
+from context_windows.messages.parts import RESULT
+from context_windows.window.items import Info
 
 OPT_OUT_KEY: Final = "memory"
 """A context whose metadata has `false` here neither shares nor gets quotes. The text "false" counts
@@ -49,6 +52,20 @@ def is_profile(context_id: str) -> bool:
     return context_id[:-_DIGEST_CHARS].endswith(_PROFILE)
 
 
+def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
+    """The scope whose profile this context is; None for any other context."""
+    tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
+    scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
+    return next((scope for scope in scopes if scope.profile_id == context_id), None)
+
+
+def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
+    """Each scope that a field of this metadata could name, whatever the context's policy is."""
+    fields = _fields(metadata).items()
+    values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
+    return [RecallScope(tenant, key, value) for key, value in values.items() if value]
+
+
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Part of a context's record."""
 
@@ -60,9 +77,19 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The first question that ever got such quotes; 0 if none did."""
     has_no_profile: bool = False
     """Whether the profile was empty at its first question."""
+    withheld_seq: int = 0
+    """Other contexts get none of its messages up to here, because they may have a fact that was
+    forgotten or replaced. It grows with each message that `continues_withheld_turn`."""
 
 
 NOT_SHARING: Final = Sharing()
+
+
+def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
+    """Whether a message belongs to the turn of a withheld one: it follows such a message, and is no
+    new question. That includes an answer that was regenerated, or came after the next question."""
+    is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
+    return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
