@@ -57,6 +57,56 @@ async def test_an_erasure_takes_what_its_dry_run_names_with_forks_of_forks(tmp_p
         assert len(receipt.request_ids) > 1 and again.contexts == 0
 
 
+async def profiles(store: AsyncStore, *users: dict[str, Any]) -> list[int]:
+    return [len(await store.profile(user)) for user in users]
+
+
+async def test_h8_an_erasure_by_prefix_takes_the_profiles_of_its_users(tmp_path: Path) -> None:
+    ana, ben, cleo = {"user": "ana"}, {"user": 7}, {"user": "cleo"}
+    async with served(tmp_path) as one, AsyncStore(one.url) as store:
+        for number in range(5):
+            await one.chat(f"gone:{number}", "Hello", metadata=ana)
+        await one.chat("gone:ben", "Hello", metadata={**ben, "memory": False})
+        await one.chat("stays:cleo", "Hello", metadata=cleo)
+        for user in ana, ben, cleo:
+            await store.remember(user, "Has diabetes.")
+
+        planned = await store.erase(prefix="gone:", dry_run=True)
+        exported = (await command(one, "export", "--prefix", "gone:")).stdout
+        receipt = json.loads(
+            (await command(one, "erase", "--prefix=gone:", "--yes", "--json")).stdout
+        )
+
+        assert receipt["complete"] and receipt["ids"] == planned.ids and planned.contexts == 8
+        assert len(exported.splitlines()) == 8
+        assert await profiles(store, ana, ben, cleo) == [0, 0, 1]
+        chat = store.context("next", metadata=ana, policy={"recall": {"scope": "user"}})
+        window = await chat.step("openai", {"role": "user", "content": "What may I eat?"})
+        assert "diabetes" not in str(window.messages)
+
+
+async def test_an_erasure_by_prefix_is_not_complete_if_a_shared_profile_stays(
+    tmp_path: Path,
+) -> None:
+    ana, team = {"user": "ana"}, {"team": "red"}
+    async with served(tmp_path) as one, AsyncStore(one.url) as store:
+        await one.chat("ana:team", "Hello", metadata=ana | team)
+        for number in range(5):
+            await one.chat(f"ana:{number}", "Hello", metadata=ana)
+        await one.chat("ben:team", "Hello", metadata=team)
+        for user in ana, team:
+            await store.remember(user, "Meets on Mondays.")
+
+        (kept,) = (await store.erase(prefix="ana:", dry_run=True)).kept_profiles
+        done = await command(one, "erase", "--prefix", "ana:", "--yes", "--json")
+
+        receipt = json.loads(done.stdout)
+        assert (done.exit_code, receipt["complete"], receipt["kept_profiles"]) == (1, False, [kept])
+        assert "erase the user by that profile's metadata" in receipt["advice"]
+        assert await one.ids() == {"ben:team", kept}
+        assert await profiles(store, ana, team) == [0, 1]
+
+
 @pytest.mark.parametrize("works", range(3))
 async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, works: int

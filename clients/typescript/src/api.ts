@@ -520,8 +520,8 @@ export interface components {
         };
         /**
          * ErasureResponse
-         * @description The receipt of one request. Unless it is `complete`, send the request again with
-         *         `next_cursor`.
+         * @description The receipt of one request. While it has a `next_cursor`, send the request again with
+         *         that. The last receipt is `complete`, unless one of them had `kept_profiles`.
          */
         ErasureResponse: {
             request_id: string;
@@ -531,6 +531,10 @@ export interface components {
             messages: number;
             ids: string[];
             next_cursor: string | null;
+            /** @description The ids of profiles that stay, because contexts outside the prefix also use them. */
+            kept_profiles: string[];
+            /** @description What to do about `kept_profiles`. */
+            advice?: string;
         };
         /**
          * Message

@@ -20,6 +20,11 @@ export interface Selector {
  */
 export type Receipt = Pick<ErasureResponse, "dry_run" | "contexts" | "messages" | "ids"> & {
   request_ids: string[];
+  /**
+   * The ids of profiles that stay, because contexts outside the prefix also use them. If one is the
+   * user's own, the erasure is not complete: erase the user by that profile's metadata.
+   */
+  kept_profiles: string[];
 };
 
 /** Each field selects events. */
@@ -39,7 +44,11 @@ export async function erase(
 ): Promise<Receipt> {
   const dry_run = !!options.dryRun;
   const selector = { ...checked(shared, options), dry_run };
-  const sum: Receipt = { dry_run, contexts: 0, messages: 0, ids: [], request_ids: [] };
+  const sum = { dry_run, contexts: 0, messages: 0, ids: [] as string[] };
+  const request_ids: string[] = [];
+  const kept = new Set<string>();
+  // The id of a profile may lack the store's prefix.
+  const own = (id: string) => (id.startsWith(shared.prefix) ? id.slice(shared.prefix.length) : id);
   let part: ErasureResponse | undefined;
   do {
     const body: string = JSON.stringify({ ...selector, cursor: part?.next_cursor });
@@ -47,11 +56,12 @@ export async function erase(
       await shared.exchange.send({ method: "POST", path: "/v1/erasures", body }),
     );
     for (const name of ["contexts", "messages"] as const) sum[name] += part[name];
-    for (const id of part.ids) sum.ids.push(id.slice(shared.prefix.length));
-    sum.request_ids.push(part.request_id);
-  } while (!part.complete);
+    for (const id of part.ids) sum.ids.push(own(id));
+    for (const id of part.kept_profiles) kept.add(own(id));
+    request_ids.push(part.request_id);
+  } while (part.next_cursor);
   sum.ids.sort();
-  return sum;
+  return { ...sum, request_ids, kept_profiles: [...kept].sort() };
 }
 
 export async function exportContexts(shared: Shared, selector: Selector): Promise<Response> {

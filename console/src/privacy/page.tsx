@@ -24,6 +24,9 @@ interface Receipt {
   contexts: number;
   messages: number;
   ids: string[];
+  kept_profiles: string[];
+  advice?: string;
+  next_cursor?: string | null;
 }
 
 export function PrivacyPage() {
@@ -65,7 +68,7 @@ export function PrivacyPage() {
       </form>
       {alert}
       <div role="status">{receipt && <Summary receipt={receipt} />}</div>
-      {receipt?.dry_run && receipt.complete && receipt.contexts > 0 && (
+      {receipt?.dry_run && !receipt.next_cursor && receipt.contexts > 0 && (
         <footer>
           <button disabled={isBusy} onClick={audited(() => download(receipt.selector))}>
             Export as JSON Lines
@@ -94,7 +97,7 @@ export function PrivacyPage() {
 }
 
 function Summary({ receipt }: { receipt: Receipt }) {
-  const { complete, contexts, dry_run, ids, messages } = receipt;
+  const { advice, complete, contexts, dry_run, ids, kept_profiles, messages } = receipt;
   if (dry_run && complete && !contexts) return <p>No conversation matches.</p>;
   return (
     <>
@@ -102,10 +105,15 @@ function Summary({ receipt }: { receipt: Receipt }) {
         <b>
           {dry_run ? "Found" : "Erased"} {count(contexts, "conversation")} with{" "}
           {count(messages, "message")}
-          {complete ? "." : " so far."}
+          {receipt.next_cursor ? " so far." : "."}
         </b>{" "}
         {dry_run && "Nothing is erased yet."}
       </p>
+      {advice && (
+        <p>
+          <b>Not complete.</b> {advice} kept_profiles: {kept_profiles.join(", ")}
+        </p>
+      )}
       <ul class="ids">
         {ids.slice(0, IDS_SHOWN).map((id) => (
           <li key={id}>{dry_run ? <a href={`#/${encodeURIComponent(id)}`}>{id}</a> : id}</li>
@@ -117,15 +125,11 @@ function Summary({ receipt }: { receipt: Receipt }) {
 }
 
 async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Receipt) => void) {
-  const counts = { contexts: 0, messages: 0 };
-  let sum: Receipt = { selector, dry_run, complete: false, request_ids: [], ...counts, ids: [] };
-  for (let cursor: string | undefined; !sum.complete;) {
-    const body = { ...selector, dry_run, cursor };
-    const part = await call<Receipt & { request_id: string; next_cursor?: string }>(
-      "POST",
-      "/erasures",
-      { body },
-    );
+  const empty = { contexts: 0, messages: 0, ids: [], kept_profiles: [] };
+  let sum: Receipt = { selector, dry_run, complete: false, request_ids: [], ...empty };
+  do {
+    const body = { ...selector, dry_run, cursor: sum.next_cursor };
+    const part = await call<Receipt & { request_id: string }>("POST", "/erasures", { body });
     sum = {
       ...sum,
       complete: part.complete,
@@ -133,10 +137,12 @@ async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Rec
       contexts: sum.contexts + part.contexts,
       messages: sum.messages + part.messages,
       ids: [...sum.ids, ...part.ids],
+      kept_profiles: [...new Set([...sum.kept_profiles, ...part.kept_profiles])],
+      advice: part.advice,
+      next_cursor: part.next_cursor,
     };
-    cursor = part.next_cursor;
     onProgress(sum);
-  }
+  } while (sum.next_cursor);
   if (!dry_run) dispatchEvent(new Event("contextschanged"));
 }
 

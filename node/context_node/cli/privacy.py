@@ -36,6 +36,8 @@ class Receipt:
     messages: int = 0
     ids: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
+    kept_profiles: list[str] = field(default_factory=list)
+    advice: str = ""
 
     def __str__(self) -> str:
         return f"{self.contexts:,} contexts with {self.messages:,} messages"
@@ -92,6 +94,13 @@ def erase_command(
         click.echo(f"This would erase {receipt}.")
     else:
         click.echo(f"Erased {receipt}.")
+    if receipt.kept_profiles:
+        problem = (
+            f"Not complete. {receipt.advice}\nkept_profiles: {' '.join(receipt.kept_profiles)}"
+        )
+        if not receipt.dry_run:
+            raise WorkFailed(problem)
+        click.echo(problem, err=True)
 
 
 async def _send(
@@ -103,7 +112,7 @@ async def _send(
     *,
     quiet: bool,
 ) -> None:
-    """Send requests until `receipt` is complete. `total`: the expected number of contexts."""
+    """Send all requests of an erasure. `total`: the expected number of contexts."""
     async with connected(url, key) as client:
         title = "search" if receipt.dry_run else "erase"
         with ProgressBar(title, total, unit=" contexts", quiet=quiet) as progress:
@@ -120,13 +129,15 @@ async def _run(
     client: AsyncStore, selector: dict[str, Any], receipt: Receipt, progress: ProgressBar
 ) -> None:
     cursor = None
-    while not receipt.complete:
+    while cursor or not receipt.request_ids:
         body = {**selector, "dry_run": receipt.dry_run, "cursor": cursor}
         part = await client.request("POST", "/v1/erasures", body)
         receipt.contexts += part["contexts"]
         receipt.messages += part["messages"]
         receipt.ids += part["ids"]
         receipt.request_ids.append(part["request_id"])
+        receipt.kept_profiles = sorted({*receipt.kept_profiles, *part["kept_profiles"]})
+        receipt.advice = part.get("advice", "")
         receipt.complete, cursor = part["complete"], part["next_cursor"]
         progress.reached(receipt.contexts, f"{receipt.contexts:,} contexts")
     receipt.ids.sort()

@@ -209,7 +209,7 @@ class Service:
             histories=histories,
             tenants=self.tenants,
         )
-        self.selections = Selections(**common, writes=self.writes)
+        self.selections = Selections(**common, writes=self.writes, tenants=self.tenants)
         self.audit = Audit(**common)
         self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)

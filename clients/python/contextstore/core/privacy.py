@@ -21,6 +21,9 @@ class Receipt:
     ids: list[str]
     request_ids: list[str]
     """They find its events in the audit trail."""
+    kept_profiles: list[str]
+    """The ids of profiles that stay, because contexts outside the prefix also use them. If one is
+    the user's own, the erasure is not complete: erase the user by that profile's metadata."""
 
 
 @dataclass(frozen=True)
@@ -66,12 +69,14 @@ def erasure(
     check_selector(prefix, metadata)
     body = {"prefix": store_prefix + prefix, "metadata": dict(metadata or {}), "dry_run": dry_run}
     parts: list[dict[str, Any]] = []
-    while not parts or not parts[-1]["complete"]:
+    while not parts or parts[-1]["next_cursor"]:
         sent = json.dumps({**body, "cursor": parts[-1]["next_cursor"] if parts else None}).encode()
         parts.append((yield from exchange.send(Request("POST", "/v1/erasures", sent))).json())
     contexts, messages = (sum(part[name] for part in parts) for name in ("contexts", "messages"))
     ids = sorted(one.removeprefix(store_prefix) for part in parts for one in part["ids"])
-    return Receipt(dry_run, contexts, messages, ids, [part["request_id"] for part in parts])
+    kept = {one.removeprefix(store_prefix) for part in parts for one in part["kept_profiles"]}
+    request_ids = [part["request_id"] for part in parts]
+    return Receipt(dry_run, contexts, messages, ids, request_ids, sorted(kept))
 
 
 def audit_page(

@@ -35,8 +35,13 @@ from context_windows.window.items import timestamp
 routes = Routes("Privacy")
 
 _PREFIX = re.compile(r"[A-Za-z0-9._:~@-]*")
-_CURSOR = re.compile(rf"([0-9a-f]{{8}})\.([0-9]{{1,5}})\.({_PREFIX.pattern})")
+_CURSOR = re.compile(rf"([0-9a-f]{{8}})\.([0-9]{{1,5}})(k?)\.({_PREFIX.pattern})")
 _AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-(-?[0-9]{1,18})")
+
+_KEPT_PROFILES = (
+    "Conversations outside the prefix also use the profiles in kept_profiles, so these stay. If one"
+    " is the user's own, erase the user by that profile's metadata, or purge it by its id."
+)
 
 
 @routes.add(
@@ -50,7 +55,7 @@ _AUDIT_CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,5})-(-?[0-9]{1,18})")
     body_bytes_max=lambda limits: limits.metadata_bytes_max,
 )
 async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
-    """Purge all contexts of a user.
+    """Purge all contexts of a user, with the profiles that no other context uses.
 
     Safe to repeat. One request takes about 1,000 contexts; 202 means that more are left. The key
     needs the scopes `read` and `write`."""
@@ -74,11 +79,13 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     return ErasureResponse(
         request_id=call.request[REQUEST_ID],
         dry_run=body.dry_run,
-        complete=page.next is None,
+        complete=not (page.next or page.kept_profiles or start.has_kept_profiles),
         contexts=len(page.contexts),
         messages=sum(one.messages for one in page.contexts),
         ids=sorted(one.id for one in page.contexts),
-        next_cursor=page.next and f"{check}.{page.next.shard}.{page.next.after}",
+        next_cursor=page.next and _cursor(page.next, check),
+        kept_profiles=sorted(page.kept_profiles),
+        advice=_KEPT_PROFILES if page.kept_profiles or start.has_kept_profiles else UNSET,
     )
 
 
@@ -156,12 +163,16 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
     return Selector(prefix, metadata, profiles[0] if is_apart else "")
 
 
+def _cursor(start: PageStart, check: str) -> str:
+    return f"{check}.{start.shard}{'k' if start.has_kept_profiles else ''}.{start.after}"
+
+
 def _page_start(cursor: str, check: str) -> PageStart:
     if (found := _CURSOR.fullmatch(cursor)) is None or found[1] != check:
         raise InvalidRequest(
             "cursor belongs to another selector or dry_run; start again without it.", field="cursor"
         )
-    return PageStart(int(found[2]), found[3])
+    return PageStart(int(found[2]), found[4], bool(found[3]))
 
 
 async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:

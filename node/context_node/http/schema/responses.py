@@ -263,8 +263,8 @@ class TicketResponse(msgspec.Struct, frozen=True):
 
 
 class ErasureResponse(msgspec.Struct, frozen=True):
-    """The receipt of one request. Unless it is `complete`, send the request again with
-    `next_cursor`."""
+    """The receipt of one request. While it has a `next_cursor`, send the request again with
+    that. The last receipt is `complete`, unless one of them had `kept_profiles`."""
 
     request_id: str
     dry_run: bool
@@ -273,6 +273,10 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     messages: Count
     ids: list[str]
     next_cursor: str | None
+    kept_profiles: list[str]
+    """The ids of profiles that stay, because contexts outside the prefix also use them."""
+    advice: str | UnsetType = UNSET
+    """What to do about `kept_profiles`."""
 
 
 class UsageRow(UsageSum, frozen=True):

@@ -1,10 +1,12 @@
 """Finds and erases all contexts of a user: those that match a selector.
 
-The matches come a page at a time, shard after shard.
+The matches come a page at a time, shard after shard. A profile's id says nothing about its user, so
+a selection also has the profile of each scope whose chats all match, on the page of the first one.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -14,19 +16,24 @@ from context_node.admission.scheduler import gather_all, next_slice, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.contexts.writes import Writes, purge_all
-from context_node.service.lookups import stored_replica
+from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
+from context_node.service.search.scopes import chats_in_scope
 from context_node.state.api.errors import OutcomeUnknown, Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.state.shard.audit import Actor
-from context_node.state.shard.context import read_meta
+from context_node.state.shard.context import ACTIVE, read_meta
 from context_node.state.shard.index_terms import scalar_text
 from context_node.state.shard.list_filter import ListFilter
+from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes
 from context_windows.errors import ApiError
 
 PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page."""
+
+SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
+"""Number of scopes whose profiles are looked up together, and of records that are read together."""
 
 PURGES_AT_ONCE = 100
 """Maximum number of purges that a node has proposed for erasures and not yet stored. All of them
@@ -44,6 +51,10 @@ class Selector(msgspec.Struct, frozen=True):
     def filter(self) -> ListFilter:
         """A list that has at least the matches."""
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
+
+    def matches(self, context_id: str, metadata: bytes) -> bool:
+        has_id = context_id.startswith(self.prefix) or context_id == self.profile_id
+        return has_id and self.has_values(metadata)
 
     def has_values(self, metadata: bytes) -> bool:
         """Whether this JSON object has all values."""
@@ -67,6 +78,8 @@ class PageStart(NamedTuple):
 
     shard: int = 0
     after: str = ""
+    has_kept_profiles: bool = False
+    """Whether an earlier page had any."""
 
 
 FIRST_PAGE = PageStart()
@@ -78,6 +91,9 @@ class Selection:
 
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
+    kept_profiles: list[str] = field(default_factory=list)
+    """The profiles that its chats share with chats outside the selection. Only for a selector
+    without metadata, because a prefix does not tell whether such a profile is the user's own."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -85,10 +101,20 @@ class Selections(Operations):
     """The operations on all contexts of a selector. They fail while any shard is unavailable."""
 
     writes: Writes
+    tenants: Tenants
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
-        """A page of matches."""
+        """A page of matches, with their profiles."""
+        page = await self._matches(selector, start)
+        profiles, kept = await self._profiles(selector, page.contexts)
+        page.contexts += profiles
+        page.kept_profiles = [] if selector.metadata else kept
+        has_kept = start.has_kept_profiles or bool(page.kept_profiles)
+        page.next = page.next and page.next._replace(has_kept_profiles=has_kept)
+        return page
+
+    async def _matches(self, selector: Selector, start: PageStart) -> Selection:
         page, after = Selection(), start.after
         for shard in range(start.shard, self.shards.count):
             await next_slice()
@@ -117,8 +143,12 @@ class Selections(Operations):
         """Purge a page, and return what was purged. Raises `OutcomeUnknown` if it fails after it
         has begun to purge."""
         page = await self.select(selector, start)
+        profiles = [one for one in page.contexts if is_profile(one.id)]
+        chats = [one for one in page.contexts if not is_profile(one.id)]
         try:
-            return Selection(await self._purge(page.contexts, actor), page.next)
+            # The profiles go first, because a repeat could not find them without their chats.
+            purged = [*await self._purge(profiles, actor), *await self._purge(chats, actor)]
+            return Selection(purged, page.next, page.kept_profiles)
         except ApiError as error:
             raise OutcomeUnknown(
                 f"The erasure is not complete; send it again. {error.message}", retry_after_s=1
@@ -137,6 +167,88 @@ class Selections(Operations):
             if row is not None and selector.has_values((meta := read_meta(row.record)).metadata):
                 found.append(Selected(row.id, meta.incarnation, meta.last_seq))
         return found, positions[limit - 1][1] if len(positions) > limit else None
+
+    async def _profiles(
+        self, selector: Selector, chats: Sequence[Selected]
+    ) -> tuple[list[Selected], list[str]]:
+        """The further profiles that go with these chats, and the ids of those that stay because
+        other chats have them too."""
+        profiles: dict[RecallScope, Selected] = {}
+        for shard, ids in self._by_shard(one.id for one in chats).items():
+            profiles.update(await self.profiles_of_chats(shard, selector, ids))
+        first_ids = await self._first_chats(selector, [*profiles], is_selected=True)
+        on_page = {one.id for one in chats}
+        scopes = [scope for scope, first_id in first_ids.items() if first_id in on_page]
+        shared = await self._first_chats(selector, scopes, is_selected=False)
+        own = [profiles[scope] for scope in scopes if scope not in shared]
+        return own, [scope.profile_id for scope in shared]
+
+    @read(On.SHARD_REPLICA)
+    async def profiles_of_chats(
+        self, shard: int, selector: Selector, context_ids: list[str]
+    ) -> list[tuple[RecallScope, Selected]]:
+        """The profiles that the metadata of these contexts names, and that do not match themselves.
+        Any field may be a scope, because an app can keep a profile without recall."""
+        replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
+        scopes: dict[str, RecallScope] = {}
+        for number, context_id in enumerate(context_ids, 1):
+            await pause(replica)
+            row = replica.store.context_by_id(context_id)
+            if row is not None and not is_profile(context_id):
+                named = named_scopes(self.tenants.of(context_id), read_meta(row.record).metadata)
+                scopes |= {scope.profile_id: scope for scope in named}
+            if len(scopes) >= SCOPES_AT_ONCE or number == len(context_ids):
+                for other, ids in self._by_shard(scopes).items():
+                    profiles = await self.unselected_in_shard(other, selector, ids)
+                    found |= {scopes[one.id]: one for one in profiles}
+                scopes.clear()
+        return [*found.items()]
+
+    @read(On.SHARD_REPLICA)
+    async def unselected_in_shard(
+        self, shard: int, selector: Selector, context_ids: list[str]
+    ) -> list[Selected]:
+        """Those of the contexts that exist, and do not match."""
+        replica, found = await self._stored_replica(shard), []
+        for start in range(0, len(context_ids), RECORDS_AT_ONCE):
+            await pause(replica)
+            some = context_ids[start : start + RECORDS_AT_ONCE]
+            for context_id, _, record in replica.store.records(some):
+                if not selector.matches(context_id, (meta := read_meta(record)).metadata):
+                    found.append(Selected(context_id, meta.incarnation, meta.last_seq))
+        return found
+
+    async def _first_chats(
+        self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
+    ) -> dict[RecallScope, str]:
+        """By scope, the id of its first chat that matches, or else of its first active chat that
+        does not. A scope without such a chat is left out."""
+        found: dict[RecallScope, str] = {}
+        for shard in range(self.shards.count):
+            if left := [scope for scope in scopes if scope not in found]:
+                found.update(await self.first_chats_in_shard(shard, selector, left, is_selected))
+        return found
+
+    @read(On.SHARD_REPLICA)
+    async def first_chats_in_shard(
+        self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
+    ) -> list[tuple[RecallScope, str]]:
+        """`_first_chats` for one shard."""
+        replica, found = await self._stored_replica(shard), []
+        for scope in scopes:
+            async with aclosing(chats_in_scope(replica, scope, self.tenants)) as chats:
+                async for context_id, meta in chats:
+                    is_match = selector.matches(context_id, meta.metadata)
+                    if is_match == is_selected and (is_match or meta.status == ACTIVE):
+                        found.append((scope, context_id))
+                        break
+        return found
+
+    def _by_shard(self, context_ids: Iterable[str]) -> dict[int, list[str]]:
+        found: dict[int, list[str]] = {}
+        for context_id in context_ids:
+            found.setdefault(shard_for(context_id, self.shards.count), []).append(context_id)
+        return found
 
     @write(On.SHARD_LEADER)
     async def purge_in_shard(
