@@ -290,8 +290,8 @@ class AsyncStore:
         return await self._run(self._profile(user).remember(text, replaces))
 
     async def forget(self, user: Mapping[str, Any], id: int) -> None:
-        """Erase an entry of a user's `profile`, and hide the turns that it was made from, so that
-        recall does not bring them back (`DELETE /profile/{id}`).
+        """Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
+        to the end of the turns in which it was written.
 
         Raises:
             NotFound: The profile has no such entry.

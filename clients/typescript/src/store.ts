@@ -207,8 +207,8 @@ export class Store {
   }
 
   /**
-   * Erase an entry of a user's `profile`, and hide the turns that it was made from, so that recall
-   * does not bring them back (`DELETE /profile/{id}`).
+   * Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
+   * to the end of the turns in which it was written.
    *
    * @throws `NotFound` if the profile has no such entry.
    */

@@ -37,7 +37,8 @@ function Entries({ query, close }: { query: Record<string, string>; close: () =>
     <>
       <p>
         Each new conversation of this user opens with these facts: {number(chars)} of{" "}
-        {number(profile.chars_max)} characters. Forgetting one also keeps its sources from other conversations.
+        {number(profile.chars_max)} characters. Forgetting one also keeps its sources from other
+        conversations.
       </p>
       <ul class="profile" aria-label="Facts">
         {profile.entries.map(({ id, text, inserted_at, sources }) => (
