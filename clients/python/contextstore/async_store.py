@@ -291,7 +291,7 @@ class AsyncStore:
 
     async def forget(self, user: Mapping[str, Any], id: int) -> None:
         """Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
-        to the end of the turns in which it was written.
+        to the end of the turns in which it was written (`DELETE /profile/{id}`).
 
         Raises:
             NotFound: The profile has no such entry.

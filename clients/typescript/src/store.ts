@@ -208,7 +208,7 @@ export class Store {
 
   /**
    * Erase an entry of a user's `profile`. Other chats no longer get quotes of its sources, up
-   * to the end of the turns in which it was written.
+   * to the end of the turns in which it was written (`DELETE /profile/{id}`).
    *
    * @throws `NotFound` if the profile has no such entry.
    */
