@@ -5,6 +5,7 @@ the bytes of the model's server, except for a usage that only the gateway has as
 that the library cannot read goes to the model as it is.
 """
 
+import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
@@ -63,6 +64,10 @@ class Completion:
                     yield last._replace(body=hidden.feed(last.body)) if self._adds_usage else last
             if last is not None and (rest := hidden.finish()):
                 yield last._replace(body=rest)
+        except asyncio.CancelledError:
+            if last is None and self._tokens:  # The model has been working for nothing.
+                self._note(reader.finish())
+            raise
         finally:  # A client may leave as soon as it has the last word.
             if last is not None:
                 self._note(reader.finish())

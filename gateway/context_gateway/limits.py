@@ -169,12 +169,10 @@ class Limits:
                     async for piece in answer:
                         yield piece
                     return
-            room = await self._smaller_room(caller, room, prompt, refusals)
+            room = self._smaller_room(room, prompt, refusals)
             prompt = await _smaller_prompt(room, prompt, rebuild, refusals[0])
 
-    async def _smaller_room(
-        self, caller: Caller, room: Room, refused: Prompt, refusals: list[ApiError]
-    ) -> Room:
+    def _smaller_room(self, room: Room, refused: Prompt, refusals: list[ApiError]) -> Room:
         """The room for the next try. Raises the caller's error if there is none."""
         first, last = refusals[0], refusals[-1]
         named = last.limit if isinstance(last, Overflow) else None
@@ -182,7 +180,6 @@ class Limits:
         if smaller is None or not (last is first or isinstance(last, Overflow)):
             raise last if last.status >= 500 else first
         if len(refusals) == TRIES_MAX:
-            await self._learn(caller, smaller)  # So the app's next try begins with less.
             raise first
         return smaller
 

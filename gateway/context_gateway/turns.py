@@ -102,7 +102,7 @@ class Turn:
                 prompt = await self._first_prompt(place)
                 self._services.metrics.window_seconds.observe(time.monotonic() - started_s)
                 chain_id = self._stored[0].id if self._stored else new_chain()
-                group = Group(chain_id, place.digest, self._attempt.nonce())
+                group = Group.of_response(chain_id, place.digest, self._attempt.nonce())
                 output, events = Output(group, request.tools, request.model), self._begin(group)
                 async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:

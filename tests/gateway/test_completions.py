@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
+from context_gateway.limits import TRIES_MAX
 from context_gateway.protocol.bills import UsageFilter
 from support.gateway.gateways import Gateway, error_of, running_gateway, user
 from support.gateway.model_server import KEY, Json, Model, end, running_model, text
@@ -209,6 +210,15 @@ def test_a_caller_teaches_no_limit_to_others_with_the_same_key_and_beginning(
 
     assert ask(mine) == mine
     wait_until(lambda: "of that chat" in "".join(gateway.running.errors[logged:]), "the log")
+
+
+def test_refusals_that_no_smaller_window_ends_teach_nothing(alone: Gateway, plain: Model):
+    examples = [user("word " * 30), {"role": "assistant", "content": "Fine."}] * 150
+    refusal = 400, {"error": {"message": "Not a boolean: context length exceeded"}}
+    plain.plays.extend([refusal] * TRIES_MAX)
+    assert alone.chat([*examples, user("Hello")]).status_code == 400
+    alone.chat([*examples, user("Hello")]).raise_for_status()
+    assert len(plain.said()) == 301
 
 
 def test_a_caller_cannot_set_counts(gateway: Gateway, model: Model):

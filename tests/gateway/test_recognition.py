@@ -5,8 +5,9 @@ from uuid import uuid4
 
 import pytest
 
+from context_gateway.protocol.ids import group_of
 from contextstore import Store
-from support.gateway.gateways import Gateway, context_of, error_of, reference, user
+from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, reference, user
 from support.gateway.model_server import Json, Model, chunk, end, text
 
 pytestmark = pytest.mark.slow
@@ -125,3 +126,42 @@ def test_equal_answers_do_not_join_other_users_or_other_questions(gateway: Gatew
     )
     assert context_of(first) not in map(context_of, others)
     assert context_of(gateway.ask(history, user="1")) == context_of(first)
+
+
+def test_callers_whose_metadata_differs_never_share_a_chain(gateway: Gateway):
+    history = [user(f"Hello {uuid4()}")]
+    alice, bob = (gateway.ask(history, metadata={"customer": name}) for name in ("alice", "bob"))
+    history += [answer(alice), user("My order is 99817")]
+    later = gateway.ask(history, metadata={"customer": "alice"})
+    assert context_of(later) == context_of(alice) != context_of(bob)
+
+
+def test_a_history_whose_only_ids_are_those_of_calls_is_stored_once(gateway: Gateway, store: Store):
+    history = [user(f"The weather in {uuid4()}?")]
+    [asked] = gateway.ask(history, tools=[WEATHER])["output"]
+    history.append({name: asked[name] for name in ("type", "call_id", "name", "arguments")})
+    history.append({"type": "function_call_output", "call_id": asked["call_id"], "output": "rain"})
+    for turn in range(5):
+        history.append(answer(last := gateway.ask(history, tools=[WEATHER])))
+        history.append(user(f"Question {turn}"))
+    stored = stored_texts(store, context_of(last))
+    assert len(stored) == len({*stored}) == 10
+
+
+def test_a_retry_never_gets_the_response_of_another_caller(gateway: Gateway):
+    history = [user(f"Hello {uuid4()}")]
+    history += [answer(gateway.ask(history)), user("Menu")]
+    theirs, retry = gateway.ask(history), {"X-Stainless-Retry-Count": "1"}
+    mine = gateway.http.post("/responses", json={"model": "chat", "input": history}, headers=retry)
+    assert mine.json()["id"] != theirs["id"]
+
+
+@pytest.mark.parametrize("path", ["/responses", "/responses/compact"])
+def test_the_ids_for_a_guess_share_nothing_with_those_for_the_same_text(
+    gateway: Gateway, path: str
+):
+    body = {"model": "chat", "input": "My PIN is 0137."}
+    responses = [gateway.http.post(path, json=body).json() for _ in range(2)]
+    ids = [(each["id"], listed(gateway, each)[0]["id"]) for each in responses]
+    for first, second in zip(*ids, strict=True):
+        assert group_of(first).digest != group_of(second).digest  # type: ignore[union-attr]

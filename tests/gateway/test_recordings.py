@@ -122,6 +122,42 @@ def test_an_app_that_sends_only_its_last_turns_is_stored_once(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("first", [1, 2], ids=["question", "turn"])
+def test_an_app_that_sends_its_beginning_and_its_last_turns_is_stored_once(
+    gateway: Gateway, store: Store, first: int
+):
+    app, history = App(gateway, store), list[Json]()
+    for turn in range(12):
+        sent = history[:first] + history[first:][-6:]
+        history += app.say(sent, f"Question {turn}")[-2:]
+    assert app.chats() == [[each["content"] for each in history]]
+
+
+@pytest.mark.slow
+def test_eight_callers_with_one_beginning_who_send_their_last_turns_are_stored_once(
+    gateway: Gateway, store: Store
+):
+    app, histories = App(gateway, store), [list[Json]() for _ in range(8)]
+    app.messages_max = 10
+    for turn in range(10):
+        for caller, history in enumerate(histories):
+            question = f"Menu {turn}" if turn < 2 else f"Question {turn} of {caller}"
+            history[:] = app.say(history, question)
+    own = [each for chat in app.chats() for each in chat if " of " in each]
+    assert len(own) == len({*own}) == 8 * 16
+
+
+@pytest.mark.slow
+def test_a_chat_that_begins_like_a_deleted_one_is_recorded(gateway: Gateway, store: Store):
+    app = App(gateway, store)
+    app.say(app.say([], "Hello"), "Menu")
+    [deleted] = store.list(metadata={"session": app.session})
+    store.context(deleted.id).delete()
+    history = app.say(app.say(app.say([], "Hello"), "Menu"), "Orders")
+    assert app.chats() == [[each["content"] for each in history]]
+
+
+@pytest.mark.slow
 def test_an_app_that_repeats_itself_has_each_turn_stored(gateway: Gateway, store: Store):
     app, history = App(gateway, store), list[Json]()
     app.messages_max = 10

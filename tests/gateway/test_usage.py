@@ -3,6 +3,8 @@
 import re
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor as Pool
+from functools import partial
 from uuid import uuid4
 
 import httpx
@@ -69,6 +71,28 @@ def test_a_model_that_always_says_the_same_is_counted_each_time(
     model.plays.extend([[text("Fine."), end()]] * 9)
     counted, calls = added(store), call_in_every_way(gateway)
     wait_until(lambda: counted()[0] == calls, "the reports", every_s=0.02)
+
+
+def test_a_caller_who_gives_up_before_the_answer_is_counted(
+    gateway: Gateway, model: Model, store: Store
+):
+    counted, body = added(store), {"model": "chat", "messages": [user("word " * 100)]}
+    model.plays.append([late := threading.Event()])
+    with pytest.raises(httpx.ReadTimeout):
+        gateway.http.post("/chat/completions", json=body, timeout=httpx.Timeout(30, read=2))
+    wait_until(lambda: counted()[0] == 1, "the report", every_s=0.02)
+    late.set()
+
+
+def test_equal_requests_to_two_gateways_at_once_are_each_counted(
+    gateway: Gateway, model: Model, store: Store, node: RunningNode, keys: dict[str, str]
+):
+    counted = added(store)
+    with running_gateway(node.url, model.url, key=keys["acme"]) as other, Pool(4) as pool:
+        for _ in range(5):
+            history = [user(str(uuid4())), {"role": "assistant", "content": "Yes"}, user("More")]
+            assert all(pool.map(partial(Gateway.chat, messages=history), [gateway, other] * 2))
+        wait_until(lambda: counted()[0] == 20, "the reports", every_s=0.02)
 
 
 def test_streams_that_ask_for_no_usage_are_counted_exactly(

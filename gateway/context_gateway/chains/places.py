@@ -93,7 +93,8 @@ async def find_place(
     if request.names_stored:
         place = await _named_place(tenant, request, may_assume=may_assume)
     else:
-        hasher = tenant.hasher.scoped([request.user, names.get("session")])
+        # The store erases and recalls by any field of the metadata.
+        hasher = tenant.hasher.scoped([request.chat_metadata(), names.get("session")])
         place = await _place_of_history(tenant, request, hasher)
     user, missing = request.user, place.metadata
     has_references = any(item["type"] == REFERENCE for item in place.items)
@@ -140,14 +141,19 @@ async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) ->
     digests = await _digests(tenant, "", items)
     history = await in_thread_if_large(lambda: History(hasher, envelopes_first(items)))
     place = Place(None, 0, items, digests(len(items)))
-    if anchor := await _find_anchor(tenant, items, digests, request.user):
+    anchor = await _find_anchor(tenant, items, digests, request.user)
+    start = len(items) - len(anchor[2]) if anchor else 0
+    # A client that drops ids still sends those of calls, so later answers may be stored too.
+    if not anchor or start < max(history.answer_ends, default=0):
+        match = await find_match(tenant, "conv_", history, request.user)
+        if match and match.earlier_messages > start:
+            return _after_match(match, place.digest)
+    if anchor:
         chain, stored, new = anchor
-        place, start = _after(chain, stored, new, place.digest), len(items) - len(new)
+        place = _after(chain, stored, new, place.digest)
         if not stored.record.fingerprint or new != items[start:]:
             return place
         return _carrying(place, history, stored.record.fingerprint, start, is_whole=False)
-    if match := await find_match(tenant, "conv_", history, request.user):
-        return _after_match(match, place.digest)
     return _carrying(place, history, "", 0, is_whole=True)
 
 
@@ -270,7 +276,7 @@ def _without_repeats(newest: Json | None, items: list[Json], digests: Digests) -
     if stored is None or not stored.record.waits_for_results:
         return items
     count, group = stored.record.sent_items, group_of(stored.record.response["id"])
-    if count < len(items) and group is not None and group.digest == digests(count):
+    if count < len(items) and group is not None and group.answers(digests(count)):
         items = items[count:]
     if not any(item["type"] in RESULTS for item in items):
         return items
@@ -290,7 +296,7 @@ async def _find_anchor(
             positions[group].append(position)
     left = ANCHORS_MAX
     for group, own in reversed(positions.items()):
-        if group.digest != digests(own[0]):
+        if not group.answers(digests(own[0])):
             continue
         found = await find_response(tenant, group.response_id)
         if found is not None and _is_unchanged(tenant, [items[at] for at in own], found[1].record):

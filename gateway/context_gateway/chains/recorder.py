@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -19,7 +20,7 @@ import msgspec
 
 from context_gateway.admission import in_thread_if_large, keep_memory_for, used_bytes
 from context_gateway.chains.chain import Chain
-from context_gateway.chains.recognition import find_match, remember_turns
+from context_gateway.chains.recognition import Match, find_match, remember_turns
 from context_gateway.chains.tenants import Tenant
 from context_gateway.chains.users import user_of
 from context_gateway.chains.writes import configure, in_batches
@@ -32,6 +33,9 @@ from context_windows.models.names import NAME_CHARACTERS_MAX
 from contextstore import Conflict, ContextStoreError, NotFound
 
 logger = logging.getLogger(__name__)
+
+CALL = "gateway:call"
+"""In the metadata of a recorded answer: a random text for the call that gave it."""
 
 CLOSE_S = 5.0
 """How long the last recordings may take when the gateway stops."""
@@ -117,7 +121,9 @@ class Recorder:
             for each in earlier:
                 await each.wait()
             async with self._writers.setdefault(tenant.key.id, asyncio.Semaphore(WRITERS_MAX)):
-                chain, is_whole, is_billed = await _store(tenant, chat, asked, answered)
+                match, start = await _find(tenant, asked, user_of(chat.names))
+                answered = answered.since(start) if start else answered
+                chain, is_whole, is_billed = await _store(tenant, chat, match, answered)
                 await remember_turns(chain, answered, is_whole=is_whole)
             self._metrics.recordings.labels("ok").inc()
         except (ApiError, ContextStoreError) as error:
@@ -143,33 +149,54 @@ async def _report(tenant: Tenant, bill: Bill) -> None:
         logger.warning("Usage was not reported: %s", error.message)
 
 
+async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match | None, int]:
+    """The stored chat that a history continues, and the position from which it was compared. Some
+    apps send their first question or turn, and after a gap their last turns."""
+    match = await find_match(tenant, "chat_", asked, user)
+    if len(asked.answer_ends) > 1 and not (match and match.is_convincing):
+        for start in asked.answer_ends[0], len(asked.prompt) + 1:
+            rest = await find_match(tenant, "chat_", asked.since(start), user)
+            if rest and rest.is_convincing:
+                first_id = asked.fingerprints()[start - 1]
+                if first_id and await rest.chain.message(first_id, media="reference"):
+                    return rest, start
+    # If another chat began with the same two questions, the second answers keep them apart.
+    return (match if match and (match.is_at_end or len(asked.answer_ends) > 1) else None), 0
+
+
 async def _store(
-    tenant: Tenant, chat: Chat, asked: History, answered: History
+    tenant: Tenant, chat: Chat, match: Match | None, answered: History
 ) -> tuple[Chain, bool, bool]:
     """Append what the chat's context lacks. Returns that context, whether the history begins where
     it does, and whether it has got the bill with the new answer."""
-    match = await find_match(tenant, "chat_", asked, user_of(chat.names))
-    # If another chat began with the same two questions, the second answers keep them apart.
-    if match and (match.is_at_end or len(asked.answer_ends) > 1):
+    if match:
         chain, origin, start = match.chain, match.alignment.origin, match.alignment.messages
         parent_seq, before = match.seq_at(start - 1), match.alignment.fingerprints[start - 1]
-        newest_seq = max(match.seqs.values())
     else:
-        # Two gateways that begin to record the same chat choose the same id.
-        chain, origin, start = Chain(tenant, f"chat_{answered.opening()}"), "", 0
-        parent_seq, before = 0, ""
-        try:
-            info = await chain.get()
-        except NotFound:
-            info = await configure(chain, {**chat.settings, "default_metadata": chat.names})
-        newest_seq = info["last_seq"]
+        chain = await _first_context(tenant, chat, answered)
+        origin, start, parent_seq, before = "", 0, 0, ""
     messages = await in_thread_if_large(lambda: [*_with_ids(answered, before, start)])
     # The store would correct its counts by an estimate.
     if has_bill := bool(chat.answer) and not chat.bill.is_estimate:
         messages[-1]["usage"] = {**chat.bill.usage, "model": chat.bill.model}
+        # Otherwise the store would take an equal answer from another call for a repeat of this one.
+        messages[-1]["metadata"] = {CALL: random_text()}
+    is_new = False
     for batch in in_batches(messages):
-        parent_seq = await _append(chain, batch, chat.format, parent_seq)
-    return chain, not origin, has_bill and parent_seq > newest_seq
+        parent_seq, is_new = await _append(chain, batch, chat.format, parent_seq)
+    return chain, not origin, has_bill and is_new
+
+
+async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain:
+    """Two gateways that begin to record the same chat choose the same id, unless it is taken by a
+    deleted chat."""
+    chain = Chain(tenant, f"chat_{answered.opening()}")
+    with suppress(NotFound):
+        if (await chain.get())["status"] == "active":
+            return chain
+        chain = Chain(tenant, f"chat_{random_text(24)}")
+    await configure(chain, {**chat.settings, "default_metadata": chat.names})
+    return chain
 
 
 def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
@@ -182,18 +209,21 @@ def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
         yield {**message, "id": fingerprint}
 
 
-async def _append(chain: Chain, batch: list[Json], format: str, parent_seq: int) -> int:
-    """Append those of the messages that are not stored yet. Returns the seq of the last one."""
+async def _append(
+    chain: Chain, batch: list[Json], format: str, parent_seq: int
+) -> tuple[int, bool]:
+    """Append those of the messages that are not stored yet. Returns the seq of the last one, and
+    whether it was among them."""
     while batch:
         try:
             appended = await chain.context.append(
                 batch, format=format, parent=parent_seq, recall=False, create=False
             )
-            return appended.seq
+            return appended.seq, True
         except Conflict as conflict:
             if conflict.code != "idempotency_conflict" or not conflict.details.get("ids"):
                 raise
             # A stored fingerprint proves that all messages before it are stored too.
             last_id, parent_seq = conflict.details["ids"][-1], conflict.details["seqs"][-1]
             batch = batch[[each["id"] for each in batch].index(last_id) + 1 :]
-    return parent_seq
+    return parent_seq, False

@@ -81,7 +81,8 @@ async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Js
     chain = (
         place.chain if place.chain and not place.needs_fork else Chain(tenant, attempt.chain_id())
     )
-    message = await chain.message(Group(chain.id, place.digest, attempt.nonce()).response_id)
+    group = Group.of_response(chain.id, place.digest, attempt.nonce())
+    message = await chain.message(group.response_id)
     if message is not None and message.get("erased"):
         raise _reused("belongs to a deleted response")
     return await chain.whole(stored) if (stored := stored_response(message)) else None
@@ -92,8 +93,9 @@ async def retried_response(
 ) -> Json | None:
     """For a retry without a key: the newest response of its chat, if that has just answered an
     equal request. A first question has no chat, so it is looked for in the newest ones of its
-    `user`. Without a user it is not, because two people can ask the same."""
-    if attempt.key or not attempt.is_retry:
+    `user`. Without a user, a request that names no id is not looked for, because two people can ask
+    the same."""
+    if attempt.key or not attempt.is_retry or (place.view and place.carried and not user):
         return None
     chains = [place.chain] if place.chain and not place.needs_fork else []
     if user and not chains:

@@ -257,7 +257,7 @@ async def _input_batches(
     """The new items, with ids that are the same for an equal request."""
 
     def work() -> tuple[Group, list[list[Json]]]:
-        request = msgspec.json.encode([place.parent_seq, place.items, settings])
+        request = msgspec.json.encode([chain.id, place.parent_seq, place.items, settings])
         group = Group(chain.id, chain.tenant.hasher.short(request), INPUT)
         return group, [*_batches(group, place.items)]
 

@@ -3,10 +3,10 @@
     msg_  CCCCCCCCCCCCCC  DDDDDDDD  NNNNNNNN  0
           chain           digest    nonce     position in the response
 
-In the ids of a response and its output, the digest is that of the input that the client sent. So a
-client that sends a whole history again names the place where it goes on. Whoever holds an id, and
-an API key for its chain, may read what it names. A call's id stays below OpenAI's limit of 40
-characters.
+In the ids of a response and its output, the digest is that of the input that the client sent, and
+of the nonce. So a client that sends a whole history again names the place where it goes on. Whoever
+holds an id, and an API key for its chain, may read what it names. A call's id stays below OpenAI's
+limit of 40 characters.
 
 Ids outlive the erasure of their messages. So a part that is made from text comes from a `Hasher`.
 """
@@ -71,6 +71,16 @@ class Group(NamedTuple):
     """The id of the context, which is also that of a conversation."""
     digest: str
     nonce: str
+
+    @classmethod
+    def of_response(cls, chain: str, input_digest: str, nonce: str) -> "Group":
+        """`input_digest` comes from a `Hasher`. With the nonce, equal inputs get different digests,
+        so nobody can confirm a guess by sending it."""
+        return cls(chain, digest_text(f"{input_digest}{nonce}".encode()), nonce)
+
+    def answers(self, input_digest: str) -> bool:
+        """Whether this is the group of a response to that input."""
+        return self == Group.of_response(self.chain, input_digest, self.nonce)
 
     @property
     def response_id(self) -> str:

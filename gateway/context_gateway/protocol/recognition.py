@@ -34,9 +34,9 @@ TURN_PREFIX = "gateway:turn:"
 """In the metadata of a context: with the hash of a recent turn, the name of a field that is
 true."""
 
-TURNS_KEPT, TURN_FIELDS_MAX = 4, 12
+TURNS_KEPT, TURN_FIELDS_MAX = 4, 128
 """The number of its newest turns by which a chat can be found, and of all such fields in a context.
-Its branches have several newest turns."""
+Each of its branches has its own newest turns, and may be another caller's chat."""
 TURNS_TRIED = 16
 """The number of a history's newest turns that are looked up. The store may have missed some."""
 STARTS_TRIED = 100
@@ -77,6 +77,13 @@ class History:
         longer._digests = self._digests + _digests(self.hasher, answer)
         longer.answer_ends = _answer_ends(longer.messages)
         return longer
+
+    def since(self, start: int) -> "History":
+        """This history without its messages before the position `start`."""
+        shorter = copy(self)
+        shorter.messages, shorter._digests = self.messages[start:], self._digests[start:]
+        shorter.prompt, shorter.answer_ends = [], _answer_ends(shorter.messages)
+        return shorter
 
     def is_compared(self, position: int) -> bool:
         """False for the system prompt and for reasoning."""

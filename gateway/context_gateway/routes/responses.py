@@ -126,7 +126,7 @@ async def compact(request: web.Request) -> web.Response:
     if is_new:
         policy = request.app[SERVICES].settings.policy_member()
         await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
-    group = Group(chain.id, place.digest, attempt.nonce())
+    group = Group.of_response(chain.id, place.digest, attempt.nonce())
     response = {
         "id": group.response_id,
         "object": "response.compaction",

@@ -101,13 +101,13 @@ class Callers:
         ends = branches - {each[:-1] for each in branches}
         for caller in self.callers:
             said = tuple(each["content"] for each in caller.history)
-            own = {each for each in said if each[-1].isdigit()}
-            pieces = [each for each in ends if own & {*each}]
+            numbered = {each for each in said if each[-1].isdigit()}
+            pieces = [each for each in ends if numbered & {*each}]
             assert said in branches, f"{caller} said {said}, but the store has {pieces}"
         assert not stored - self._said, f"stored more than once: {stored - self._said}"
 
     def _check_ids(self, gateway: Gateway, response: Json, sent: list[Json], answer: Json) -> None:
-        query = {"order": "asc", "limit": 100}
+        query = {"order": "asc", "limit": "100"}
         page = gateway.http.get(f"/responses/{response['id']}/input_items", params=query).json()
         listed = [item["content"][0]["text"] for item in page["data"]]
         assert listed == [each["content"] for each in sent]

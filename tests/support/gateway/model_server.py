@@ -103,6 +103,8 @@ class Model:
         if not body.get("stream"):
             joined = Answer()
             for step in play:
+                while isinstance(step, threading.Event) and not step.is_set():  # noqa: ASYNC110
+                    await asyncio.sleep(0.005)
                 joined.feed(step if isinstance(step, dict) else {})
             choice = {
                 "index": 0,
