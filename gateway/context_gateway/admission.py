@@ -264,8 +264,8 @@ def briefly() -> Iterator[None]:
 
 def release_copies() -> None:
     """Free the memory of the running request's window. It keeps only its decoded body, for a second
-    try and for its recording."""
-    if (lease := _lease.get()) and lease.taken_bytes:
+    try and for its recording. A large request keeps all, since its recording makes large copies."""
+    if (lease := _lease.get()) and lease.taken_bytes and lease.decoded_bytes <= LARGE_BYTES:
         kept = REQUEST_BYTES + lease.decoded_bytes
         lease.pool.give_back(lease.key_id, lease.taken_bytes - kept)
         lease.taken_bytes, lease.used_bytes = kept, lease.decoded_bytes
