@@ -1,4 +1,4 @@
-"""Reads conversations as ChatGPT and Claude export them, pi's sessions, and the format ShareGPT.
+"""Reads conversations as ChatGPT and Claude export them, and the format ShareGPT.
 
 Neither app documents its export, so the shapes are those of real files, and only what is needed is
 required. Both keep edited and regenerated messages in a tree. All its branches are read, and the
@@ -7,112 +7,14 @@ names the field that has another shape.
 """
 
 import re
-from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from datetime import UTC, datetime
-from heapq import heapify, heappop, heappush
-from typing import Annotated, Any, NamedTuple
+from collections.abc import Iterator
+from typing import Annotated, Any
 
 import msgspec
 
+from context_windows.exports.transcripts import Transcript, objects, timestamp, walk
 from context_windows.formats.dialects.openai import arguments_value
-from context_windows.formats.media_rules import unix_s
-from context_windows.messages.shapes import Part, compact, object_or_empty, string_or_empty
-
-
-class Position(NamedTuple):
-    """The end of a branch: its last message, counted from 1, and its calls that wait."""
-
-    seq: int = 0
-    waiting: tuple[Part, ...] = ()
-
-
-class Transcript:
-    """Builds the messages of one conversation, in the store's own shape, from a chat log in which
-    calls and results may have no ids."""
-
-    def __init__(self, **metadata: Any) -> None:
-        self.metadata = _without_blanks(metadata)
-        """Of the context."""
-        self.messages: list[dict[str, Any]] = []
-        self.left_out: Counter[str] = Counter()
-        """What the log has and the messages do not, counted by a plural noun."""
-        self._message_metadata: dict[str, Any] = {}
-        self._time = metadata.get("created_at")
-        self._is_message_open = False
-        self._calls = 0
-        self._waiting: list[Part] = []
-        self._head_seq = 0
-
-    @property
-    def position(self) -> Position:
-        """The end of the branch that the next message continues."""
-        return Position(self._head_seq, tuple(self._waiting))
-
-    def go_to(self, position: Position) -> None:
-        """Continue at an earlier `position`."""
-        self._head_seq, self._waiting = position.seq, list(position.waiting)
-
-    @property
-    def waits_for_result(self) -> bool:
-        return bool(self._waiting)
-
-    def begin(self, time: str | None = None, **metadata: Any) -> None:
-        """Begin a message of the log. It becomes several if it has results, and none if empty.
-        Without a time it has that of the message before."""
-        self._time = time or self._time
-        self._message_metadata = _without_blanks(metadata)
-        self._is_message_open = False
-
-    def add_text(self, role: str, text: str, part_type: str = "text") -> None:
-        """Add text or reasoning, unless it is blank."""
-        if text.strip():
-            self._add(role, {"type": part_type, "text": text})
-
-    def add_call(self, name: str, arguments: Any, call_id: str | None = None) -> None:
-        self._calls += 1
-        call = {
-            "type": "tool_call",
-            "tool_call_id": call_id or f"call_{self._calls}",
-            "name": name,
-            "input": arguments if isinstance(arguments, dict) else {"input": arguments},
-        }
-        self._add("assistant", call)
-        self._waiting.append(call)
-
-    def add_result(
-        self, name: str, output: str, call_id: str | None = None, *, is_error: bool = False
-    ) -> None:
-        """Add the result of the call with this id, or of the first one that waits. Apps also run
-        tools that no model called: those get a call without arguments."""
-        if not self._waiting:
-            self.add_call(name, {}, call_id)
-        ids = [call["tool_call_id"] for call in self._waiting]
-        call = self._waiting.pop(ids.index(call_id) if call_id in ids else 0)
-        result = {"type": "tool_result", "tool_call_id": call["tool_call_id"], "output": output}
-        self._add("tool", {**result, "is_error": True} if is_error else result)
-
-    def missing_file(self, name: str) -> str:
-        """The note in place of a file that the log only names."""
-        self.left_out["files (a note stands in their place)"] += 1
-        return f"[file not imported: {name}]"
-
-    def _add(self, role: str, part: Part) -> None:
-        if not self._is_message_open or self.messages[-1]["role"] != role:
-            if role != "tool":
-                self._waiting.clear()
-            facts = _without_blanks({"metadata": self._message_metadata, "inserted_at": self._time})
-            parent = {} if self._head_seq == len(self.messages) else {"parent": self._head_seq}
-            self.messages.append({"role": role, "parts": [], **facts, **parent})
-            self._head_seq = len(self.messages)
-            self._is_message_open = True
-        self.messages[-1]["parts"].append(part)
-
-
-def _without_blanks(metadata: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in metadata.items() if value}
-
+from context_windows.messages.shapes import compact, string_or_empty
 
 # ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
 
@@ -212,7 +114,7 @@ def read_chatgpt(record: dict[str, Any]) -> Transcript:
     if leaf not in parents:
         leaf = max(reversed(messages), key=lambda key: messages[key].create_time or 0, default=None)
     times = {key: timestamp(message.create_time) for key, message in messages.items()}
-    for key in _walk(transcript, parents, times, leaf):
+    for key in walk(transcript, parents, times, leaf):
         if key in messages:
             _add_gpt_message(transcript, messages[key])
     return transcript
@@ -225,7 +127,7 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
     transcript.begin(timestamp(message.create_time), model=model)
     text = _gpt_text(transcript, content)
     if role != "user":
-        cited = _objects(facts.get("content_references"))
+        cited = objects(facts.get("content_references"))
         links = {str(each.get("matched_text")): string_or_empty(each.get("alt")) for each in cited}
         text = _MARKUP.sub(lambda found: links.get(found[0]) or found[1] or "", text)
     if content_type == "reasoning_recap":
@@ -241,7 +143,7 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
         transcript.add_call(message.recipient, arguments_value(text))
     else:
         transcript.add_text(role, text)
-        for attachment in _objects(facts.get("attachments")):
+        for attachment in objects(facts.get("attachments")):
             # Images are among the parts too.
             if not string_or_empty(attachment.get("mime_type")).startswith("image/"):
                 name = string_or_empty(attachment.get("name"))
@@ -268,16 +170,6 @@ def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:
     else:
         texts = [string_or_empty(content.get(name)) for name in _TEXT_FIELDS]
     return "\n\n".join(filter(None, texts))
-
-
-def timestamp(time: float | str | None) -> str | None:
-    """RFC 3339; None if it is no time. Some exports have milliseconds among the seconds."""
-    with suppress(ValueError):
-        time = min(unix_s(time), 1e11) if isinstance(time, str) else time
-    if isinstance(time, str) or not time or not 0 < time <= 1e14:
-        return None
-    moment = datetime.fromtimestamp(time / 1000 if time > 1e11 else time, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 # Claude: Settings, Privacy, Export data.
@@ -333,7 +225,7 @@ def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_Cla
         leaves = [key for key in reversed(messages) if key not in inner]
         leaf = max(leaves, key=lambda key: messages[key].created_at or "", default=None)
     times = {key: each.created_at for key, each in messages.items()}
-    return (messages[key] for key in _walk(transcript, parents, times, leaf))
+    return (messages[key] for key in walk(transcript, parents, times, leaf))
 
 
 def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) -> None:
@@ -345,7 +237,7 @@ def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) 
             transcript.add_call(name, block.get("input") or {}, string_or_empty(block.get("id")))
         case "tool_result":
             output = string_or_empty(block.get("content")) or "\n\n".join(
-                _claude_output(item) for item in _objects(block.get("content"))
+                _claude_output(item) for item in objects(block.get("content"))
             )
             call_id = string_or_empty(block.get("tool_use_id"))
             transcript.add_result(name, output, call_id, is_error=block.get("is_error") is True)
@@ -358,89 +250,3 @@ def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) 
 def _claude_output(item: dict[str, Any]) -> str:
     texts = [string_or_empty(item.get(name)) for name in ("title", "url", "text")]
     return "\n".join(filter(None, texts)) or compact(item)
-
-
-# pi: a file of ~/.pi/agent/sessions, with one entry a line.
-
-
-class _PiMessage(msgspec.Struct, rename="camel"):
-    role: str
-    content: str | list[dict[str, Any]] = ""
-    model: str | None = None
-    tool_name: str = ""
-    tool_call_id: str | None = None
-    is_error: bool = False
-
-
-class _PiEntry(msgspec.Struct, rename="camel"):
-    type: str
-    id: str | None = None
-    parent_id: str | None = None
-    timestamp: str | None = None
-    message: _PiMessage | None = None
-
-
-def read_pi(entries: list[Any]) -> Transcript:
-    """Source: badlogic/pi-mono, packages/coding-agent/docs/session.md."""
-    header, *others = msgspec.convert(entries, list[_PiEntry])
-    transcript, ends = Transcript(created_at=timestamp(header.timestamp)), dict[Any, Position]()
-    for entry in others:
-        if entry.id:  # The first version had no branches.
-            transcript.go_to(ends.get(entry.parent_id, Position()))
-        if (message := entry.message) and message.role in ("user", "assistant", "toolResult"):
-            transcript.begin(timestamp(entry.timestamp), model=message.model)
-            _add_pi_message(transcript, message)
-        elif message or entry.type in ("compaction", "branch_summary", "custom_message"):
-            transcript.left_out["summaries and other messages that pi wrote itself"] += 1
-        ends[entry.id] = transcript.position
-    return transcript
-
-
-def _add_pi_message(transcript: Transcript, message: _PiMessage) -> None:
-    given, output = message.content, []
-    for block in [{"text": given}] if isinstance(given, str) else given:
-        text = string_or_empty(block.get("text"))
-        if block.get("type") == "image":
-            text = transcript.missing_file("an image")
-        if message.role == "toolResult":
-            output.append(text)
-        elif block.get("type") == "toolCall":
-            name, call_id = string_or_empty(block.get("name")), string_or_empty(block.get("id"))
-            transcript.add_call(name, block.get("arguments"), call_id)
-        else:
-            transcript.add_text(message.role, string_or_empty(block.get("thinking")), "reasoning")
-            transcript.add_text(message.role, text)
-    if message.role == "toolResult":
-        result = message.tool_name, "\n".join(output), message.tool_call_id
-        transcript.add_result(*result, is_error=message.is_error)
-
-
-def _walk(
-    transcript: Transcript,
-    parents: Mapping[str, str | None],
-    times: Mapping[str, str | None],
-    leaf: str | None,
-) -> Iterator[str]:
-    """The keys of a tree, the oldest first but each after its parent, so that a later export
-    begins alike. The transcript is at the parent of each key, and in the end at `leaf`."""
-    children: dict[str | None, list[tuple[str, int, str]]] = {}
-    for number, (key, parent) in enumerate(parents.items()):
-        entry = times.get(key) or "", number, key
-        children.setdefault(parent if parent in parents else None, []).append(entry)
-    ends: dict[str | None, Position] = {}
-    ready = children.get(None, [])
-    heapify(ready)
-    while ready:
-        *_, key = heappop(ready)
-        transcript.go_to(ends.get(parents[key], Position()))
-        yield key
-        ends[key] = transcript.position
-        for entry in children.get(key, ()):
-            heappush(ready, entry)
-    if len(ends) < len(parents):
-        transcript.left_out["messages whose parents form a cycle"] += len(parents) - len(ends)
-    transcript.go_to(ends.get(leaf, transcript.position))
-
-
-def _objects(value: Any) -> list[dict[str, Any]]:
-    return [object_or_empty(item) for item in value] if isinstance(value, list) else []

@@ -24,15 +24,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from hashlib import blake2b
-from itertools import chain, count
+from itertools import chain, count, islice
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, cast
 
 import msgspec
 
 from context_windows.errors import InvalidFile, InvalidRequest
-from context_windows.exports import chat_apps
-from context_windows.exports.chat_apps import Transcript
+from context_windows.exports import chat_apps, claude_code, codex, pi
 from context_windows.exports.rows import (
     CHAT_IDS,
     ROLES,
@@ -42,9 +41,10 @@ from context_windows.exports.rows import (
     column,
     keep_in_metadata,
 )
+from context_windows.exports.transcripts import AppCompaction, Transcript
 from context_windows.formats import FormatError
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
-from context_windows.messages.shapes import without_lone_surrogates
+from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
 from context_windows.preparation.new_messages import read_message
 
 LINE_BYTES_MAX = 2 << 30
@@ -76,7 +76,13 @@ ASSIGNED_FIELDS = frozenset({"seq", "revision"})
 
 
 _DAMAGE = (OSError, EOFError, zlib.error, zipfile.BadZipFile)
-_PI_HEADER = re.compile(rb'\{\s*"type":\s*"session"')
+_LogReader = Callable[[list[dict[str, Any]]], Transcript]
+_LOGS = (
+    (claude_code.is_line, claude_code.read),
+    (codex.is_line, codex.read),
+    (pi.is_line, pi.read),
+)
+"""The apps that write one conversation as many lines: a test for such a line, and the reader."""
 _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
 _MESSAGE_LISTS = ("messages", "conversations", "conversation", "items", "traj")
 _ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
@@ -102,6 +108,8 @@ class Conversation:
     """The user's other chats must not get its messages up to here."""
     notes: Counter[str] = field(default_factory=Counter, compare=False)
     """How the file was interpreted, counted by a plural noun."""
+    compactions: list[AppCompaction] = field(default_factory=list)
+    """Where the app shortened its own history, in order. `messages` has the full history."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,15 +239,17 @@ class ConversationFile:
         if _begins_document(first):
             yield from self._document(first + file.read(DOCUMENT_BYTES_MAX))
             return
-        if _PI_HEADER.match(first):
-            whole = first + file.read(DOCUMENT_BYTES_MAX)
-            records = b",".join([line for line in whole.splitlines() if line.strip()])
-            yield parse_entry("the file", b'{"pi_session":[%b]}' % records)
-            return
         if _is_csv_header(first):
             yield from _csv_rows(chain([first], iter(lambda: next(lines)[1], b"")))
             return
-        for number, text in chain([(number, first)], lines):  # noqa: B020 - begins with that line
+        seen, read_log = _find_log(chain([(number, first)], lines))
+        if read_log:
+            rest = file.read(DOCUMENT_BYTES_MAX + 1)
+            if len(rest) > DOCUMENT_BYTES_MAX:
+                raise InvalidFile(f"The log has more than {DOCUMENT_BYTES_MAX >> 30} GiB.")
+            yield _log_entry([*(text for _, text in seen), *rest.split(b"\n")], read_log)
+            return
+        for number, text in chain(seen, lines):
             if not text:
                 return
             if len(text) > LINE_BYTES_MAX:
@@ -300,6 +310,45 @@ def _entry(location: str, record: Any, roles: Mapping[str, str]) -> Entry:
         return Entry(location, None, str(error), record if _is_row(record) else None)
 
 
+def _find_log(
+    lines: Iterator[tuple[int, bytes]],
+) -> tuple[list[tuple[int, bytes]], _LogReader | None]:
+    """Read numbered lines until one shows whether the file is an agent's log, which may begin with
+    broken lines or with unknown types of lines. Returns these lines, and the log's reader."""
+    seen = []
+    for number, text in islice(lines, PROBLEMS_FIRST_MAX):
+        seen.append((number, text))
+        if not text or len(text) > LINE_BYTES_MAX:
+            break
+        if line := _object(text):
+            reader = next((read for is_line, read in _LOGS if is_line(line)), None)
+            if reader or "type" not in line or not line.keys().isdisjoint(_MESSAGE_LISTS):
+                return seen, reader
+    return seen, None
+
+
+def _log_entry(texts: list[bytes], read: _LogReader) -> Entry:
+    """A broken line costs only itself: tools that redact secrets leave some, and so do crashes."""
+    lines = [_object(text) for text in texts if text.strip()]
+    valid = [line for line in lines if line]
+    try:
+        transcript = read(valid)
+        transcript.left_out += Counter({"lines that are not JSON objects": len(lines) - len(valid)})
+        conversation = _from_app(valid[0], transcript)
+        _check_messages(conversation.messages)
+    except (msgspec.ValidationError, InvalidRecord) as error:
+        return Entry("the file", None, f"{str(error).removesuffix('.')}.")
+    return Entry("the file", conversation)
+
+
+def _object(text: bytes) -> dict[str, Any]:
+    """The JSON object in a line; empty if it has none."""
+    try:
+        return object_or_empty(msgspec.json.decode(without_lone_surrogates(text)))
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return {}
+
+
 def _is_row(record: Any) -> bool:
     lists = (*_MESSAGE_LISTS, "mapping", "chat_messages")
     return (
@@ -357,9 +406,6 @@ def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
     try:
         if "mapping" in record:
             conversation = _from_app(record, chat_apps.read_chatgpt(record))
-        elif "pi_session" in record:
-            header = record["pi_session"][0]
-            conversation = _from_app(header, chat_apps.read_pi(record["pi_session"]))
         elif "chat_messages" in record:
             conversation = _from_app(record, chat_apps.read_claude(record))
         else:
@@ -381,13 +427,21 @@ def _check_messages(messages: list[dict[str, Any]]) -> None:
 
 
 def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
-    given = record.get("conversation_id") or record.get("uuid") or record.get("id")
-    left_out = transcript.left_out
+    given = transcript.id or record.get("conversation_id") or record.get("uuid") or record.get("id")
+    config: dict[str, Any] = {"metadata": transcript.metadata}
+    if transcript.instructions:
+        config["instructions"] = transcript.instructions
     if not transcript.messages:
-        left_out["empty conversations"] += 1
-    config = {"metadata": transcript.metadata} if transcript.messages else {}
-    messages, head_seq = transcript.messages, transcript.position.seq
-    return Conversation(_context_id(given, record), messages, config, left_out, head_seq=head_seq)
+        transcript.left_out["empty conversations"] += 1
+    return Conversation(
+        _context_id(given, record),
+        transcript.messages,
+        config if transcript.messages else {},
+        +transcript.left_out,
+        head_seq=transcript.position.seq,
+        notes=+transcript.notes,
+        compactions=transcript.compactions,
+    )
 
 
 def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversation:

@@ -15,7 +15,8 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.chat_apps import read_sharegpt, timestamp
+from context_windows.exports.chat_apps import read_sharegpt
+from context_windows.exports.transcripts import timestamp
 from context_windows.formats import PARTS, FormatError, recognise
 from context_windows.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
 from context_windows.formats.turns import message_members

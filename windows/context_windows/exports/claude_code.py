@@ -1,0 +1,250 @@
+"""Reads a log of Claude Code: a file of ~/.claude/projects, with one content block a line.
+
+Each line names a parent, but that chain is not the conversation. It forks at parallel calls, and
+hooks continue it from stale lines, which would cut off answers that the model saw. So lines are
+read in the file's order, and only a rewind starts a branch: a prompt with the same parent as an
+earlier prompt.
+"""
+
+import re
+from collections import defaultdict
+from typing import Any
+
+import msgspec
+
+from context_windows.exports.transcripts import Position, Result, Transcript, objects, timestamp
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+
+_APP_TEXTS = (
+    *("<local-command-", "<bash-stdout>", "<bash-stderr>", "<task-notification>"),
+    *("<teammate-message", "[Request interrupted by user", "Caveat: The messages below"),
+)
+"""The beginnings of texts that the app writes in the user's role."""
+
+_APP_TAG = re.compile(
+    r"<(system-reminder|system[_-]instruction|command-name|command-message|ide_[a-z_]{1,30})>"
+)
+"""Elements that the app, or an editor around it, puts before what the user typed."""
+
+_CLEARED = "[Old tool result content cleared]"
+
+
+class _Message(msgspec.Struct):
+    content: str | list[dict[str, Any]] = ""
+    id: str | None = None
+    model: str | None = None
+    usage: dict[str, Any] | None = None
+
+    @property
+    def blocks(self) -> list[dict[str, Any]]:
+        given = self.content
+        return [{"type": "text", "text": given}] if isinstance(given, str) else given
+
+
+class _Line(msgspec.Struct, rename="camel"):
+    type: str = ""
+    subtype: str | None = None
+    uuid: str | None = None
+    parent_uuid: str | msgspec.UnsetType | None = msgspec.UNSET
+    session_id: str | None = None
+    agent_id: str | None = None
+    timestamp: str | None = None
+    is_sidechain: bool = False
+    is_meta: bool = False
+    is_compact_summary: bool = False
+    message: Any = None
+    content: Any = None
+    origin: Any = None
+    attachment: Any = None
+    compact_metadata: Any = None
+    microcompact_metadata: Any = None
+
+
+def is_line(line: dict[str, Any]) -> bool:
+    """Whether only Claude Code writes such a line."""
+    if line.get("type") in ("user", "assistant") and "uuid" in line:
+        return "content" in object_or_empty(line.get("message")) and "session_id" not in line
+    return (
+        line.get("type") in ("file-history-snapshot", "queue-operation")
+        or {"type", "leafUuid"} <= line.keys()
+        or {"type", "parentUuid", "isSidechain"} <= line.keys()
+    )
+
+
+def read(records: list[dict[str, Any]]) -> Transcript:
+    """Read the main conversation, or the sub-agent's if the file has no other."""
+    lines = msgspec.convert(records, list[_Line])
+    for line in lines:
+        is_message = line.type in ("user", "assistant")
+        line.message = msgspec.convert(line.message, _Message) if is_message else None
+    started = next(filter(None, (timestamp(line.timestamp) for line in lines)), None)
+    transcript = Transcript(created_at=started)
+    spoken = [line for line in lines if line.message]
+    is_sub_agent = bool(spoken) and all(line.is_sidechain for line in spoken)
+    if spoken:
+        # A resumed session begins with lines of the earlier one. A sub-agent has its parent's id.
+        agent = (spoken[-1].agent_id or spoken[0].uuid) if is_sub_agent else None
+        session = spoken[-1].session_id or spoken[0].uuid
+        transcript.id = ":".join(filter(None, (session, agent)))
+    if not is_sub_agent:
+        transcript.left_out["lines of sub-agents"] += sum(line.is_sidechain for line in spoken)
+        lines = [line for line in lines if not line.is_sidechain]
+    _Reader(transcript).read(lines)
+    return transcript
+
+
+class _Reader:
+    def __init__(self, transcript: Transcript) -> None:
+        self._transcript = transcript
+        self._results: dict[str, list[Result]] = defaultdict(list)
+        self._before_line: dict[str | None, Position] = {}
+        self._before_prompt: dict[str | None, Position] = {}
+        """By the prompt's parent."""
+        self._first_kept: str | None = None
+        """The first line that the newest compaction kept beside its summary."""
+
+    def read(self, lines: list[_Line]) -> None:
+        transcript = self._transcript
+        for line in self._joined(lines):
+            if line.type == "user":
+                self._follow_rewind(line)
+            self._before_line[line.uuid] = transcript.position
+            transcript.begin(timestamp(line.timestamp))
+            self._add(line)
+        transcript.left_out["results without a call"] += sum(map(len, self._results.values()))
+
+    def _joined(self, lines: list[_Line]) -> list[_Line]:
+        """One line for each answer, and no results: those go to `_results`. A tool may end while
+        its answer is still streaming, so results stand between the lines of one answer."""
+        joined, answers, seen = [], dict[str, _Message](), set[str | None]()
+        for line in lines:
+            if line.uuid and line.uuid in seen:
+                self._transcript.notes["Repeated lines, read once"] += 1
+                continue
+            seen.add(line.uuid)
+            message = line.message
+            if line.type == "assistant" and message.id:
+                first = answers.setdefault(message.id, message)
+                if first is not message:
+                    first.content = first.blocks + message.blocks
+                    first.usage = message.usage or first.usage  # The last count is complete.
+                    continue
+            elif line.type == "user":
+                message.content = [each for each in message.blocks if not self._take(each, line)]
+                if not message.content:
+                    continue
+            joined.append(line)
+        return joined
+
+    def _take(self, block: dict[str, Any], line: _Line) -> bool:
+        """Put the block in `_results`, if it is a result."""
+        if block.get("type") != "tool_result":
+            return False
+        output = self._text(block.get("content"))
+        result = Result(output, timestamp(line.timestamp), block.get("is_error") is True)
+        self._results[string_or_empty(block.get("tool_use_id"))].append(result)
+        return True
+
+    def _follow_rewind(self, line: _Line) -> None:
+        if line.parent_uuid is msgspec.UNSET or line.is_compact_summary or not _is_typed(line):
+            return
+        if (earlier := self._before_prompt.get(line.parent_uuid)) is not None:
+            self._transcript.go_to(earlier)
+            self._transcript.notes["Rewinds, whose abandoned messages are another branch"] += 1
+        self._before_prompt[line.parent_uuid] = self._transcript.position
+
+    def _add(self, line: _Line) -> None:
+        transcript, attachment = self._transcript, object_or_empty(line.attachment)
+        if line.type == "assistant":
+            self._add_answer(line.message)
+        elif line.type == "user" and line.is_compact_summary:
+            self._add_summary(self._text(line.message.content))
+        elif line.type == "user":
+            self._add_prompt(line.message.blocks, is_typed=_is_typed(line))
+        elif line.subtype == "local_command":
+            self._add_prompt([{"text": line.content}], is_typed=False)
+        elif attachment.get("type") == "queued_command":  # sent while the agent was working
+            text = self._text(attachment.get("prompt"))
+            self._add_prompt([{"text": text}], is_typed=_has_typed_words(text))
+        elif line.subtype == "compact_boundary":
+            kept = object_or_empty(object_or_empty(line.compact_metadata).get("preservedSegment"))
+            self._first_kept = string_or_empty(kept.get("headUuid"))
+        elif line.subtype == "microcompact_boundary":
+            cleared = object_or_empty(line.microcompact_metadata).get("compactedToolIds")
+            self._clear_results(cleared if isinstance(cleared, list) else [])
+        elif attachment:
+            transcript.left_out["attachments of Claude Code, such as the output of hooks"] += 1
+        else:
+            transcript.notes["Lines of bookkeeping, which are no messages"] += 1
+
+    def _add_answer(self, message: _Message) -> None:
+        transcript, before = self._transcript, len(self._transcript.messages)
+        if message.model == "<synthetic>":
+            transcript.left_out["answers that no model wrote, such as API errors"] += 1
+            return
+        transcript.begin(model=message.model)
+        for block in message.blocks:
+            if block.get("type") == "tool_use":
+                name, call_id = string_or_empty(block.get("name")), string_or_empty(block.get("id"))
+                transcript.add_call(name, block.get("input") or {}, call_id)
+            elif text := string_or_empty(block.get("thinking")):
+                transcript.add_text("assistant", text, "reasoning")
+            elif block.get("type") in ("thinking", "redacted_thinking"):
+                transcript.left_out["blocks of encrypted reasoning"] += 1
+            elif "text" in block:
+                transcript.add_text("assistant", string_or_empty(block["text"]))
+            else:
+                transcript.left_out[f"blocks of the type {block.get('type')}"] += 1
+        transcript.set_usage(before, message.usage or {}, message.model)
+        transcript.add_results(self._results)
+
+    def _add_prompt(self, blocks: list[dict[str, Any]], *, is_typed: bool) -> None:
+        self._transcript.begin(typed=None if is_typed else False)
+        for block in blocks:
+            self._transcript.add_text("user", self._text([block]))
+
+    def _add_summary(self, summary: str) -> None:
+        transcript = self._transcript
+        start = self._before_line.get(self._first_kept) if self._first_kept else None
+        kept = [] if start is None else transcript.branch(start.seq)
+        transcript.add_compaction([transcript.summary_message(summary), *kept], summary)
+
+    def _clear_results(self, call_ids: list[Any]) -> None:
+        """Record a compaction that only replaced the outputs of these calls."""
+        transcript = self._transcript
+        last = transcript.compactions[-1] if transcript.compactions else None
+        shown = (
+            last.replacement + transcript.branch(last.after_seq) if last else transcript.branch()
+        )
+        replacement = []
+        for message in shown:
+            part = message["parts"][0]  # Each result is a message of its own.
+            is_cleared = message["role"] == "tool" and part["tool_call_id"] in call_ids
+            changes = {"parts": [{**part, "output": _CLEARED}]} if is_cleared else {}
+            replacement.append(message | changes)
+        transcript.add_compaction(replacement)
+
+    def _text(self, content: Any) -> str:
+        texts = []
+        for block in objects(content):
+            if block.get("type") in ("image", "document"):
+                texts.append(self._transcript.missing_file(block["type"]))
+            else:
+                texts.append(string_or_empty(block["text"]) if "text" in block else compact(block))
+        return string_or_empty(content) or "\n".join(texts)
+
+
+def _is_typed(line: _Line) -> bool:
+    """Whether the user typed or attached anything in the line."""
+    if line.is_meta or object_or_empty(line.origin).get("kind", "human") != "human":
+        return False
+    texts = [block.get("text") for block in line.message.blocks]
+    return any(not isinstance(text, str) or _has_typed_words(text) for text in texts)
+
+
+def _has_typed_words(text: str) -> bool:
+    """Of a slash command, only the arguments count as the user's words."""
+    rest = text.strip()
+    while tag := _APP_TAG.match(rest):
+        rest = rest.partition(f"</{tag[1]}>")[2].lstrip()
+    return rest not in ("", "<command-args></command-args>") and not rest.startswith(_APP_TEXTS)
