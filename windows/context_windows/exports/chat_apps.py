@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from context_windows.exports.transcripts import Transcript, objects, timestamp, walk
+from context_windows.exports.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, string_or_empty
 
@@ -220,11 +220,9 @@ def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_Cla
     if not any(parent in messages for parent in parents.values()):
         return iter(chat.chat_messages)
     leaf = chat.current_leaf_message_uuid
-    if leaf not in messages:
-        inner = set(parents.values())
-        leaves = [key for key in reversed(messages) if key not in inner]
-        leaf = max(leaves, key=lambda key: messages[key].created_at or "", default=None)
     times = {key: each.created_at for key, each in messages.items()}
+    if leaf not in messages:
+        leaf = newest_leaf(parents, times)
     return (messages[key] for key in walk(transcript, parents, times, leaf))
 
 

@@ -2,8 +2,8 @@
 
 Each line names a parent, but that chain is not the conversation. It forks at parallel calls, and
 hooks continue it from stale lines, which would cut off answers that the model saw. So lines are
-read in the file's order, and only a rewind starts a branch: a prompt with the same parent as an
-earlier prompt.
+read in the file's order, and only a rewind starts a branch: a prompt that follows the same message
+as an earlier prompt.
 """
 
 import re
@@ -26,11 +26,14 @@ _APP_TAG = re.compile(
 )
 """Elements that the app, or an editor around it, puts before what the user typed."""
 
+_ACCEPTED_PLAN = "Implement the following plan:"
+"""The first prompt after the user has accepted a plan and had the app clear its context."""
+
 _CLEARED = "[Old tool result content cleared]"
 
 
 class _Message(msgspec.Struct):
-    content: str | list[dict[str, Any]] = ""
+    content: str | list[dict[str, Any]]
     id: str | None = None
     model: str | None = None
     usage: dict[str, Any] | None = None
@@ -99,15 +102,16 @@ class _Reader:
         self._results: dict[str, list[Result]] = defaultdict(list)
         self._before_line: dict[str | None, Position] = {}
         self._before_prompt: dict[str | None, Position] = {}
-        """By the prompt's parent."""
+        """By the message that the prompt follows."""
+        self._message_before: dict[str | None, str | None] = {}
+        """For each line of bookkeeping, the message that it follows."""
         self._first_kept: str | None = None
         """The first line that the newest compaction kept beside its summary."""
 
     def read(self, lines: list[_Line]) -> None:
         transcript = self._transcript
         for line in self._joined(lines):
-            if line.type == "user":
-                self._follow_rewind(line)
+            self._follow_parent(line)
             self._before_line[line.uuid] = transcript.position
             transcript.begin(timestamp(line.timestamp))
             self._add(line)
@@ -145,13 +149,23 @@ class _Reader:
         self._results[string_or_empty(block.get("tool_use_id"))].append(result)
         return True
 
-    def _follow_rewind(self, line: _Line) -> None:
-        if line.parent_uuid is msgspec.UNSET or line.is_compact_summary or not _is_typed(line):
+    def _follow_parent(self, line: _Line) -> None:
+        """Find out whether a prompt follows a rewind, or begins a cleared context."""
+        if line.parent_uuid is msgspec.UNSET:
             return
-        if (earlier := self._before_prompt.get(line.parent_uuid)) is not None:
-            self._transcript.go_to(earlier)
-            self._transcript.notes["Rewinds, whose abandoned messages are another branch"] += 1
-        self._before_prompt[line.parent_uuid] = self._transcript.position
+        transcript = self._transcript
+        parent = self._message_before.get(line.parent_uuid, line.parent_uuid)
+        if not line.message:
+            if line.subtype != "compact_boundary" and line.uuid:
+                self._message_before[line.uuid] = parent
+        elif line.type == "user" and not line.is_compact_summary and _is_typed(line):
+            text = string_or_empty(line.message.blocks[0].get("text"))
+            if parent is None and transcript.messages and text.startswith(_ACCEPTED_PLAN):
+                transcript.add_compaction([])
+            elif (earlier := self._before_prompt.get(parent)) is not None:
+                transcript.go_to(earlier)
+                transcript.notes["Rewinds, whose abandoned messages are another branch"] += 1
+            self._before_prompt[parent] = transcript.position
 
     def _add(self, line: _Line) -> None:
         transcript, attachment = self._transcript, object_or_empty(line.attachment)

@@ -10,12 +10,11 @@ from typing import Any
 
 import msgspec
 
+from context_windows.exports import response_items
+from context_windows.exports.response_items import CALLS, RESULTS
 from context_windows.exports.transcripts import Position, Result, Transcript, objects, timestamp
-from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
 
-_CALLS = ("function_call", "custom_tool_call", "local_shell_call", "tool_search_call")
-_RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_output")
 _SUMMARIES = ("compaction", "compaction_summary")
 _APP_TEXT = re.compile(r"<[a-z_]{1,40}[ >]|# AGENTS\.md instructions")
 """The beginning of a text that Codex writes in the user's role, such as `<environment_context>`."""
@@ -71,8 +70,8 @@ class _Reader:
     def read(self) -> None:
         transcript = self._transcript
         for line in self._lines:
-            if line.type == "response_item" and (item := line.payload).get("type") in _RESULTS:
-                output = _output(transcript, item.get("output", item.get("tools")))
+            if line.type == "response_item" and (item := line.payload).get("type") in RESULTS:
+                output = response_items.output(transcript, item)
                 result = Result(output, timestamp(line.timestamp))
                 self._results[string_or_empty(item.get("call_id"))].append(result)
         for number, line in enumerate(self._lines):
@@ -93,13 +92,13 @@ class _Reader:
 
     def _add_item(self, item: dict[str, Any], time: str | None) -> None:
         transcript, kind = self._transcript, item.get("type")
-        if kind in _RESULTS:
+        if kind in RESULTS:
             self._end_answer()
-        elif kind in (*_CALLS, "reasoning") or item.get("role") == "assistant":
+        elif kind in (*CALLS, "reasoning") or item.get("role") == "assistant":
             if not self._is_answering:
                 self._is_answering, self._before_answer = True, len(transcript.messages)
                 transcript.begin(time, model=self._model)
-            _add_to_answer(transcript, item)
+            response_items.add_to_answer(transcript, item)
         elif kind in ("message", "agent_message"):
             self._end_answer()
             if self._is_typed(item):
@@ -112,7 +111,7 @@ class _Reader:
         """A message of another agent has no role. The model reads it like one of the user."""
         role = string_or_empty(item.get("role")) or "user"
         transcript.begin(time, typed=None if role != "user" or self._is_typed(item) else False)
-        for text in _texts(transcript, item.get("content")):
+        for text in response_items.texts(transcript, item.get("content")):
             transcript.add_text(role, text)
 
     def _is_typed(self, item: dict[str, Any]) -> bool:
@@ -177,36 +176,3 @@ class _Reader:
             return len(encrypted) * 3 // 16  # Base64 has three bytes in four characters.
         others = len(self._transcript.instructions) + len(compact(kept.messages))
         return min(total - others // 4, 100_000)
-
-
-def _add_to_answer(transcript: Transcript, item: dict[str, Any]) -> None:
-    if (kind := item.get("type")) in _CALLS:
-        given = item.get("input", item.get("action"))
-        arguments = arguments_value(item["arguments"]) if "arguments" in item else given
-        name = string_or_empty(item.get("name")) or kind.removesuffix("_call")
-        transcript.add_call(name, arguments, string_or_empty(item.get("call_id")))
-    elif kind == "reasoning":
-        texts = _texts(transcript, item.get("content") or item.get("summary"))
-        transcript.add_text("assistant", "\n\n".join(texts), "reasoning")
-        transcript.left_out["blocks of encrypted reasoning"] += bool(item.get("encrypted_content"))
-    else:
-        transcript.add_text("assistant", "\n".join(_texts(transcript, item.get("content"))))
-
-
-def _output(transcript: Transcript, output: Any) -> str:
-    blocks = objects(output)
-    if blocks and all(str(block.get("type")).startswith("input_") for block in blocks):
-        return "\n".join(_texts(transcript, output))
-    return output if isinstance(output, str) else compact(output)
-
-
-def _texts(transcript: Transcript, content: Any) -> list[str]:
-    texts = [content] if isinstance(content, str) else []
-    for block in objects(content):
-        if "text" in block:
-            texts.append(string_or_empty(block["text"]))
-        elif block.get("type") == "input_image":
-            texts.append(transcript.missing_file("image"))
-        else:
-            transcript.left_out[f"blocks of the type {block.get('type')}"] += 1
-    return texts

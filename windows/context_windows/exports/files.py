@@ -7,7 +7,7 @@ following ones are still read.
 
 `export` writes `{"id", "messages": […]}` with the context's settings, and data sets for fine-tuning
 the same without an id. A table has one message a row, with the id of its conversation. `rows` reads
-the messages of both, and `chat_apps` the other shapes.
+the messages of both. The other modules read the files of one app each into a `Transcript`.
 """
 
 import codecs
@@ -31,10 +31,20 @@ from typing import IO, Any, cast
 import msgspec
 
 from context_windows.errors import InvalidFile, InvalidRequest
-from context_windows.exports import chat_apps, claude_code, codex, pi
+from context_windows.exports import (
+    chat_apps,
+    claude_code,
+    codex,
+    gemini_cli,
+    librechat,
+    open_webui,
+    pi,
+    swe_agent,
+)
 from context_windows.exports.rows import (
     CHAT_IDS,
     ROLES,
+    SPEAKERS,
     TEXTS,
     InvalidRecord,
     RowReader,
@@ -56,6 +66,12 @@ DOCUMENT_BYTES_MAX = 2 << 30
 
 PROBLEMS_FIRST_MAX = 50
 """A file that begins with this many invalid entries is taken for another kind of file."""
+
+FORMATS = (
+    'These formats are read: lines like {"messages": […]}; a JSON list of messages; the rows of a'
+    " table with a column chat_id; ShareGPT; the logs of Claude Code, Codex, Gemini CLI, pi,"
+    " SWE-agent and mini-swe-agent; and the exports of ChatGPT, Claude, LibreChat and Open WebUI."
+)
 
 GZIP_MAGIC, ZIP_MAGIC = b"\x1f\x8b", b"PK\x03\x04"
 
@@ -80,9 +96,19 @@ _LogReader = Callable[[list[dict[str, Any]]], Transcript]
 _LOGS = (
     (claude_code.is_line, claude_code.read),
     (codex.is_line, codex.read),
+    (gemini_cli.is_line, gemini_cli.read),
     (pi.is_line, pi.read),
 )
 """The apps that write one conversation as many lines: a test for such a line, and the reader."""
+_EXPORTS: tuple[tuple[Callable[[Any], bool], Callable[[Any], Transcript]], ...] = (
+    (lambda record: "mapping" in record, chat_apps.read_chatgpt),
+    (lambda record: "chat_messages" in record, chat_apps.read_claude),
+    (gemini_cli.is_line, lambda record: gemini_cli.read([record])),
+    (librechat.is_record, librechat.read),
+    (open_webui.is_record, open_webui.read),
+    (swe_agent.is_record, swe_agent.read),
+)
+"""The apps that write one conversation as one object: a test for the object, and the reader."""
 _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
 _MESSAGE_LISTS = ("messages", "conversations", "conversation", "items", "traj")
 _ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
@@ -126,11 +152,16 @@ class Entry:
 
 class ConversationFile:
     """The conversations of one file, in order. `size` is its size in bytes, None if unknown.
-    `roles` says which role a lowercase name in the file stands for."""
+    `roles` says which role a lowercase name in the file stands for. Errors begin with `name`."""
 
     def __init__(
-        self, file: io.BufferedReader, size: int | None, roles: Mapping[str, str] = ROLES
+        self,
+        file: io.BufferedReader,
+        size: int | None,
+        roles: Mapping[str, str] = ROLES,
+        name: str = "The file",
     ) -> None:
+        self._name = name
         self.size = size
         self._file = file
         self._share = 1.0
@@ -145,7 +176,10 @@ class ConversationFile:
     def next(self) -> Entry | None:
         """The next entry, or None at the end. Damaged data ends the file with a `problem`. Raises
         `InvalidFile`, before any entry, if the file has no conversations."""
-        return next(self._entries, None)
+        try:
+            return next(self._entries, None)
+        except InvalidFile as error:
+            raise InvalidFile(f"{self._name}: {error.message}") from None
 
     def _conversations(self) -> Iterator[Entry]:
         """The first valid entry shows whether the file is a table. Another kind of file gets one
@@ -161,9 +195,7 @@ class ConversationFile:
         elif first and not first[-1].conversation:
             raise InvalidFile(
                 f"No conversation was found, so nothing was done. In {first[0].location}:"
-                f' {first[0].problem}\nGive lines like {{"messages": […]}}, the rows of a table'
-                " with a column chat_id, a ShareGPT file, a session of pi, or an export of"
-                " ChatGPT or Claude (the ZIP archive or its conversations.json)."
+                f" {first[0].problem}\n{FORMATS}"
             )
         else:
             yield from chain(first, entries)
@@ -269,6 +301,10 @@ class ConversationFile:
         try:
             elements = _ELEMENTS.decode(without_lone_surrogates(text))
         except (msgspec.DecodeError, RecursionError):
+            # A single object is no table, even if it has the id of a conversation.
+            yield replace(parse_entry("the file", text, self._roles), row=None)
+            return
+        if _are_messages(_object(bytes(element)) for element in elements):
             yield parse_entry("the file", text, self._roles)
             return
         for number, element in enumerate(elements, 1):
@@ -282,14 +318,15 @@ def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[
     `InvalidFile` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
-            yield ConversationFile(stdin, None, roles)
+            yield ConversationFile(stdin, None, roles, "Standard input")
         return
     path = Path(name)
     if path.is_dir():
         raise InvalidFile(f"{name} is a folder. Give a file, such as its conversations.json.")
     try:
         with path.open("rb") as file:
-            yield ConversationFile(file, path.stat().st_size if file.seekable() else None, roles)
+            size = path.stat().st_size if file.seekable() else None
+            yield ConversationFile(file, size, roles, name)
     except OSError as error:
         raise InvalidFile(f"{name} cannot be read: {error.strerror}.") from error
 
@@ -322,7 +359,9 @@ def _find_log(
             break
         if line := _object(text):
             reader = next((read for is_line, read in _LOGS if is_line(line)), None)
-            if reader or "type" not in line or not line.keys().isdisjoint(_MESSAGE_LISTS):
+            if not line.keys().isdisjoint(_MESSAGE_LISTS):  # a whole conversation
+                break
+            if reader or "type" not in line:
                 return seen, reader
     return seen, None
 
@@ -334,7 +373,7 @@ def _log_entry(texts: list[bytes], read: _LogReader) -> Entry:
     try:
         transcript = read(valid)
         transcript.left_out += Counter({"lines that are not JSON objects": len(lines) - len(valid)})
-        conversation = _from_app(valid[0], transcript)
+        conversation = _from_app({"lines": valid}, transcript)
         _check_messages(conversation.messages)
     except (msgspec.ValidationError, InvalidRecord) as error:
         return Entry("the file", None, f"{str(error).removesuffix('.')}.")
@@ -356,6 +395,17 @@ def _is_row(record: Any) -> bool:
         and record.keys().isdisjoint(lists)
         and bool(column(record, CHAT_IDS))
     )
+
+
+def _are_messages(values: Iterable[dict[str, Any]]) -> bool:
+    """Whether the values are the messages of one conversation: some have a speaker, and none is a
+    conversation or has the id of one. LangChain's messages have a `type` in place of a speaker."""
+    has_speaker = False
+    for value in values:
+        if column(value, (*CHAT_IDS, *_MESSAGE_LISTS, "mapping", "chat_messages", "chat")):
+            return False
+        has_speaker |= bool(column(value, SPEAKERS)) or value.get("type") in ("human", "ai")
+    return has_speaker
 
 
 def _is_csv_header(line: bytes) -> bool:
@@ -401,15 +451,13 @@ def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
 def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
     """The conversation in a decoded JSON value. Its messages have a shape that a node takes; their
     sizes and the settings are checked by the node. Raises `InvalidRecord`."""
+    if isinstance(record, list) and _are_messages(map(object_or_empty, record)):
+        record = {"messages": record}
     if not isinstance(record, dict):
         raise InvalidRecord("It is not an object.")
     try:
-        if "mapping" in record:
-            conversation = _from_app(record, chat_apps.read_chatgpt(record))
-        elif "chat_messages" in record:
-            conversation = _from_app(record, chat_apps.read_claude(record))
-        else:
-            conversation = _from_messages(record, roles)
+        read = next((read for is_record, read in _EXPORTS if is_record(record)), None)
+        conversation = _from_app(record, read(record)) if read else _from_messages(record, roles)
     except msgspec.ValidationError as error:
         raise InvalidRecord(f"{error}.") from None
     _check_messages(conversation.messages)
@@ -438,6 +486,7 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
         transcript.messages,
         config if transcript.messages else {},
         +transcript.left_out,
+        has_own_id=given is not None,
         head_seq=transcript.position.seq,
         notes=+transcript.notes,
         compactions=transcript.compactions,

@@ -4,25 +4,39 @@ from typing import Any
 
 import msgspec
 
+from context_windows.exports.rows import InvalidRecord
 from context_windows.exports.transcripts import Position, Transcript, timestamp
 from context_windows.messages.shapes import string_or_empty
 
+_BOOKKEEPING = ("model_change", "thinking_level_change", "session_info", "label", "custom")
+_USAGE_NAMES = {
+    "input": "input_tokens",
+    "output": "output_tokens",
+    "cacheRead": "cache_read_input_tokens",
+    "cacheWrite": "cache_creation_input_tokens",
+}
+"""pi counts as Anthropic does: the input is without the cache."""
 
-class _PiMessage(msgspec.Struct, rename="camel"):
+
+class _Message(msgspec.Struct, rename="camel"):
     role: str
     content: str | list[dict[str, Any]] = ""
     model: str | None = None
     tool_name: str = ""
     tool_call_id: str | None = None
     is_error: bool = False
+    usage: dict[str, Any] = {}
 
 
-class _PiEntry(msgspec.Struct, rename="camel"):
+class _Entry(msgspec.Struct, rename="camel"):
     type: str
     id: str | None = None
-    parent_id: str | None = None
+    parent_id: str | msgspec.UnsetType | None = msgspec.UNSET
     timestamp: str | None = None
-    message: _PiMessage | None = None
+    message: _Message | None = None
+    summary: str = ""
+    first_kept_entry_id: str | None = None
+    first_kept_entry_index: int | None = None
 
 
 def is_line(line: dict[str, Any]) -> bool:
@@ -32,22 +46,38 @@ def is_line(line: dict[str, Any]) -> bool:
 
 def read(entries: list[dict[str, Any]]) -> Transcript:
     """Source: badlogic/pi-mono, packages/coding-agent/docs/session.md."""
-    header, *others = msgspec.convert(entries, list[_PiEntry])
-    transcript, ends = Transcript(created_at=timestamp(header.timestamp)), dict[Any, Position]()
+    header, *others = msgspec.convert(entries, list[_Entry])
+    transcript = Transcript(created_at=timestamp(header.timestamp))
     transcript.id = header.id
-    for entry in others:
-        if entry.id:  # The first version had no branches.
-            transcript.go_to(ends.get(entry.parent_id, Position()))
-        if (message := entry.message) and message.role in ("user", "assistant", "toolResult"):
-            transcript.begin(timestamp(entry.timestamp), model=message.model)
-            _add_pi_message(transcript, message)
-        elif message or entry.type in ("compaction", "branch_summary", "custom_message"):
+    ends: dict[Any, Position] = {None: Position()}
+    starts: dict[str | int | None, int] = {}  # The first version has line numbers in place of ids.
+    for number, entry in enumerate(others, 1):
+        if entry.id:  # An entry whose parent's line is broken follows the entry before it.
+            transcript.go_to(ends.get(entry.parent_id, transcript.position))
+        starts[entry.id or number] = transcript.position.seq
+        message, before = entry.message, len(transcript.messages)
+        transcript.begin(timestamp(entry.timestamp), model=message and message.model)
+        if message and message.role in ("user", "assistant", "toolResult"):
+            _add_message(transcript, message)
+            usage = {ours: message.usage.get(name, 0) for name, ours in _USAGE_NAMES.items()}
+            transcript.set_usage(before, usage, message.model)
+        elif entry.type == "compaction":
+            start = starts.get(entry.first_kept_entry_id or entry.first_kept_entry_index)
+            kept = [] if start is None else transcript.branch(start)
+            summary = transcript.summary_message(entry.summary)
+            transcript.add_compaction([summary, *kept], entry.summary)
+        elif message or entry.type in ("branch_summary", "custom_message"):
             transcript.left_out["summaries and other messages that pi wrote itself"] += 1
-        ends[entry.id] = transcript.position
+        elif entry.type not in _BOOKKEEPING:
+            transcript.left_out[f"lines of the type {entry.type}"] += 1
+        if entry.id:
+            ends[entry.id] = transcript.position
+    if transcript.left_out and not transcript.messages:
+        raise InvalidRecord("It begins like a session of pi, but has none of its messages.")
     return transcript
 
 
-def _add_pi_message(transcript: Transcript, message: _PiMessage) -> None:
+def _add_message(transcript: Transcript, message: _Message) -> None:
     given, output = message.content, []
     for block in [{"text": given}] if isinstance(given, str) else given:
         text = string_or_empty(block.get("text"))

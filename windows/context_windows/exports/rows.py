@@ -47,6 +47,7 @@ _COMMON = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "ope
 
 _WHOLE_MESSAGES = ("message", "message_data")
 """The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
+_PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
 _METADATA_BYTES_MAX = 16 * 1024
 """What a node takes by default."""
@@ -90,6 +91,9 @@ class RowReader:
                 messages[number] = {**message, "inserted_at": last}
             else:
                 self.notes["Messages without a time, dated now"] += 1
+        parents = [str(row[name]) for row in rows if (name := column(row, _PARENT_IDS))]
+        if len(set(parents)) < len(parents):
+            self.notes["Conversations whose messages share a parent id, read as one branch"] += 1
         if times != sorted(times):
             self.notes["Conversations whose times go backwards, kept in the file's order"] += 1
         return messages
@@ -177,6 +181,8 @@ class RowReader:
         if not name:
             known = {key: 1 for key in row if str(row[key]).lower() in self._roles}
             name = column(known, (*SPEAKERS, "message_type", "type")) or column(row, SPEAKERS)
+        if not name and isinstance(row.get("type"), str) and _is_unknown_speaker(row):
+            name = "type"
         if not name or (name == "type" and _format(row) == "langchain"):
             return
         given = row[name]
@@ -271,6 +277,12 @@ def _format(message: dict[str, Any]) -> str:
         return recognise(message)
     except FormatError:
         return ""
+
+
+def _is_unknown_speaker(row: dict[str, Any]) -> bool:
+    """Whether the `type` of a row without a role names who wrote its text. Taken for an item of
+    OpenAI's Responses API, which may have any type, the text would reach no model."""
+    return _format(row) == "openai-responses" and isinstance(row.get(column(row, TEXTS)), str)
 
 
 def _timestamp(value: Any) -> str | None:

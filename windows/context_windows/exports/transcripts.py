@@ -210,5 +210,13 @@ def walk(
     transcript.go_to(ends.get(leaf, transcript.position))
 
 
+def newest_leaf(parents: Mapping[str, str | None], times: Mapping[str, str | None]) -> str | None:
+    """The key without children that has the latest time; among equals, the last one."""
+    inner = set(parents.values())
+    leaves = [key for key in reversed(list(parents)) if key not in inner]
+    return max(leaves, key=lambda key: times.get(key) or "", default=None)
+
+
 def objects(value: Any) -> list[dict[str, Any]]:
+    """The items of a list, each as an object. Any other value has none."""
     return [object_or_empty(item) for item in value] if isinstance(value, list) else []

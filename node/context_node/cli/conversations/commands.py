@@ -104,7 +104,9 @@ async def import_command(
     - the rows of a table as JSON or CSV: {"chat_id": 1, "role": "bot", "content": "Hi"}
     - ShareGPT: {"conversations": [{"from": "human", "value": "Hi"}]}
     - an export of ChatGPT or Claude: the ZIP archive, or its conversations.json
-    - a session of the coding agent pi
+    - an export of LibreChat or Open WebUI, as JSON
+    - a log of Claude Code, Codex, Gemini CLI, pi, SWE-agent or mini-swe-agent
+    - a JSON array of the messages of one conversation
 
     FILE may be compressed with gzip. Without an id, a conversation gets one from its content. It
     may have the settings of a context, as written by `export`; other fields become metadata. Named

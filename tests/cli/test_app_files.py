@@ -1,19 +1,22 @@
-"""The logs of coding agents, in small files with the shapes of real ones."""
+"""The logs of agents and the exports of chat apps, in small files shaped like real ones."""
 
+import html
 import io
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from context_windows.exports.files import Conversation, ConversationFile
+from context_windows.errors import InvalidFile
+from context_windows.exports.files import Conversation, ConversationFile, open_conversations
 from context_windows.formats.usage import read_counts
 
 Json = dict[str, Any]
 TIME = "2026-03-01T10:00:00.000Z"
 
 
-def read(*lines: Json | str) -> Conversation:
+def read(*lines: Json | list[Json] | str) -> Conversation:
     text = "\n".join(line if isinstance(line, str) else json.dumps(line) for line in lines)
     file = ConversationFile(io.BufferedReader(io.BytesIO(text.encode())), None)
     (entry,) = iter(file.next, None)
@@ -97,13 +100,24 @@ def test_a_rewind_of_claude_code_is_a_branch_but_a_stale_parent_is_not() -> None
         answer("a2", "u2", "2"),
         user("u3", "a2", "Oops."),
         answer("a3", "u3", "?"),
-        user("u4", "a2", "Three."),
+        line("progress", "other-hook", "a2"),
+        user("u4", "other-hook", "Three."),
     )
 
     assert shown(chat) == [
         *("user: One.", "assistant: 1", "user: Two.", "assistant: 2", "user: Three."),
     ]
     assert len(chat.messages) == 7
+
+
+def test_a_context_that_claude_code_cleared_for_a_plan_is_a_compaction() -> None:
+    plan = user("u2", "hook", "Implement the following plan: A.")
+    chat = read(
+        user("u1", None, "Plan."), answer("a", "u1", "A"), line("progress", "hook", None), plan
+    )
+
+    assert len(shown(chat)) == 3
+    assert [(each.after_seq, each.replacement) for each in chat.compactions] == [(2, [])]
 
 
 def test_broken_lines_and_sub_agents_are_reported_and_the_rest_is_read() -> None:
@@ -241,3 +255,161 @@ def test_a_rollback_of_codex_is_a_branch() -> None:
     )
 
     assert shown(chat) == ["user: One.", "assistant: 1", "user: Two."]
+
+
+GEMINI = {"sessionId": "s1", "projectHash": "p", "startTime": TIME}
+GEMINI_QUESTION = {"id": "u", "type": "user", "content": [{"text": "Go."}]}
+GEMINI_RESULT = [{"functionResponse": {"id": "c", "response": {"output": "a.txt"}}}]
+GEMINI_ANSWER = {
+    "id": "a",
+    "type": "gemini",
+    "content": "Yes.",
+    "model": "gemini-3",
+    "thoughts": [{"description": "Hm."}],
+    "toolCalls": [{"id": "c", "name": "ls", "args": {}, "result": GEMINI_RESULT}],
+    "tokens": {"input": 100, "output": 5, "cached": 60, "thoughts": 2},
+}
+GEMINI_SESSION = GEMINI | {"messages": [GEMINI_QUESTION, GEMINI_ANSWER]}
+GEMINI_LINES = [
+    *(GEMINI, GEMINI_QUESTION, {"id": "a", "type": "gemini", "content": "Yes."}, GEMINI_ANSWER),
+    {"id": "r", "type": "user", "content": GEMINI_RESULT},
+    {"id": "x", "type": "user", "content": "Oops."},
+    *({"$set": {"lastUpdated": TIME}}, {"$rewindTo": "x"}),
+]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [[json.dumps(GEMINI_SESSION, indent=2)], [GEMINI_SESSION], GEMINI_LINES],
+    ids=["indented", "compact", "lines"],
+)
+def test_gemini_cli_has_its_answers_and_calls(lines: list[Any]) -> None:
+    chat = read(*lines)
+
+    assert shown(chat) == ["user: Go.", "assistant: Hm. + Yes. + ls", "tool: a.txt"]
+    assert read_counts(chat.messages[1]["usage"])[:3] == (100, 7, 60)
+    assert (chat.id, chat.left_out) == ("s1", {})
+
+
+def test_pi_has_its_usage_and_compactions_and_survives_a_broken_line() -> None:
+    def entry(id: str, parent: str | None, role: str, **fields: Any) -> Json:
+        message = {"role": role, "content": id, **fields}
+        return {"type": "message", "id": id, "parentId": parent, "message": message}
+
+    chat = read(
+        {"type": "session", "id": "s1"},
+        entry("u", None, "user"),
+        '{"type": "message", "id": "broken"',
+        entry("a", "broken", "assistant", usage={"input": 3, "cacheRead": 100, "output": 5}),
+        {"type": "compaction", "id": "c", "parentId": "a", "summary": "S", "firstKeptEntryId": "a"},
+    )
+
+    assert shown(chat) == ["user: u", "assistant: a"]
+    assert read_counts(chat.messages[1]["usage"])[:3] == (103, 5, 100)
+    assert outline(chat.compactions[0].replacement) == ["user: S", "assistant: a"]
+
+
+def test_swe_agent_has_its_calls_and_only_the_task_is_typed() -> None:
+    calls = [{"id": "c", "type": "function", "function": {"name": "ls", "arguments": "{}"}}]
+    history = [
+        {"role": "user", "content": "Fix it."},
+        {"role": "assistant", "content": "Look.", "action": "ls", "tool_calls": calls},
+        {"role": "tool", "content": [{"type": "text", "text": "a.py"}], "tool_call_ids": ["c"]},
+        {"role": "user", "content": "Exit code 1"},
+    ]
+    record = {"trajectory": [], "history": [each | {"agent": "main"} for each in history]}
+    chat = read(json.dumps(record, indent=2))
+
+    assert shown(chat) == [
+        "user: Fix it.",
+        "assistant: Look. + ls",
+        "tool: a.py",
+        "user: Exit code 1",
+    ]
+    assert [each.get("metadata") for each in chat.messages] == [None] * 3 + [{"typed": False}]
+
+
+ARGUMENTS = html.escape(json.dumps('{"city": "Oslo"}'))
+WITH_DETAILS = (
+    '<details type="reasoning" done="true">\n<summary>Thought</summary>\n&gt; Hm.\n</details>\n'
+    f'<details type="tool_calls" id="c" name="weather" arguments="{ARGUMENTS}"'
+    ' result="&quot;Rain&quot;">\n<summary>Tool Executed</summary>\n</details>\nIt rains.'
+)
+ITEMS = [
+    {"type": "reasoning", "content": [{"type": "output_text", "text": "Hm."}]},
+    {"type": "function_call", "call_id": "c", "name": "weather", "arguments": '{"city": "Oslo"}'},
+    {"type": "function_call_output", "call_id": "c", "output": "Rain"},
+    {"type": "message", "content": [{"type": "output_text", "text": "It rains."}]},
+]
+WEATHER = ["user: Oslo?", "assistant: Hm. + weather", "tool: Rain", "assistant: It rains."]
+
+
+@pytest.mark.parametrize("steps", [{"content": WITH_DETAILS}, {"content": "", "output": ITEMS}])
+def test_open_webui_ends_on_the_branch_that_it_shows(steps: Json) -> None:
+    messages = {
+        "u": {"role": "user", "content": "Oslo?", "parentId": None, "timestamp": 1_700_000_000},
+        "a": {"role": "assistant", "parentId": "u", "timestamp": 1_700_000_001, **steps},
+        "b": {"role": "assistant", "content": "Sun.", "parentId": "u", "timestamp": 1_700_000_002},
+    }
+    history = {"messages": messages, "currentId": "a"}
+    chat = read([{"id": "c1", "user_id": "ann", "chat": {"history": history}}])
+
+    assert shown(chat) == WEATHER
+    assert chat.messages[1]["parts"][1]["input"] == {"city": "Oslo"}
+    assert (chat.id, len(chat.messages), chat.config["metadata"]) == ("c1", 5, {"user_id": "ann"})
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_librechats_regenerated_answers_do_not_reach_the_model(is_nested: bool) -> None:
+    steps = [
+        {"type": "think", "think": "Hm."},
+        {"type": "tool_call", "tool_call": {"name": "weather", "args": "{}", "output": "Rain"}},
+        {"type": "text", "text": "It rains."},
+    ]
+    question = {"messageId": "u", "isCreatedByUser": True, "parentMessageId": "0", "text": "Oslo?"}
+    reply = {"isCreatedByUser": False, "parentMessageId": "u"}
+    answers = [
+        reply | {"messageId": "a", "text": "Sun."},
+        reply | {"messageId": "b", "content": steps},
+    ]
+    nested = {"messagesTree": [question | {"children": answers}]}
+    chat = read(
+        {"conversationId": "c1"} | (nested if is_nested else {"messages": [question, *answers]})
+    )
+
+    assert shown(chat) == WEATHER
+    assert (chat.id, len(chat.messages)) == ("c1", 5)
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_a_list_of_messages_is_one_conversation(indent: int | None) -> None:
+    messages = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}]
+
+    assert read(json.dumps(messages, indent=indent)).messages == messages
+
+
+def test_messages_that_share_a_parent_in_an_unknown_app_are_reported() -> None:
+    chat = read([{"role": "assistant", "content": text, "parentId": "u"} for text in "ab"])
+
+    assert chat.notes["Conversations whose messages share a parent id, read as one branch"] == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"type": "session.start", "data": {}}\n{"type": "user.message", "data": {}}',
+        '{"type": "session", "id": "s"}\n{"type": "turn", "text": "Hi"}',
+        '{"type": "user", "parentUuid": null, "isSidechain": true, "message": {"parts": []}}',
+        '{"messages": [{"id": "a", "type": "robot", "content": "An answer."}]}',
+        '{\n"session_id": "s", "steps": []}',
+        '[{"kind": "MessageEvent", "source": "user"}]',
+    ],
+)
+def test_the_log_of_an_unknown_app_is_refused_by_name(tmp_path: Path, text: str) -> None:
+    (tmp_path / "other.log").write_text(text)
+
+    with (
+        pytest.raises(InvalidFile, match=r"(?s)other\.log: .*formats are read.*Claude Code"),
+        open_conversations(str(tmp_path / "other.log")) as file,
+    ):
+        file.next()

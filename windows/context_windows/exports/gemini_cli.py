@@ -1,0 +1,143 @@
+"""Reads a session of Gemini CLI: a file of ~/.gemini/tmp/PROJECT/chats.
+
+Older versions write one object with `messages`. Newer ones write lines: a header, then messages and
+changes. A message that is written again replaces its earlier version.
+"""
+
+from collections import defaultdict
+from typing import Any
+
+import msgspec
+
+from context_windows.exports.transcripts import (
+    Position,
+    Result,
+    Transcript,
+    objects,
+    timestamp,
+    walk,
+)
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+
+_USAGE_NAMES = {
+    "input": "promptTokenCount",
+    "output": "candidatesTokenCount",
+    "cached": "cachedContentTokenCount",
+    "thoughts": "thoughtsTokenCount",
+    "tool": "toolUsePromptTokenCount",
+}
+
+
+class _Call(msgspec.Struct):
+    name: str
+    id: str
+    args: Any = {}
+    result: Any = None
+    status: str | None = None
+    timestamp: str | None = None
+
+
+class _Message(msgspec.Struct, rename="camel"):
+    id: str
+    type: str
+    timestamp: str | None = None
+    content: Any = None
+    model: str | None = None
+    thoughts: list[dict[str, Any]] | None = None
+    tool_calls: list[_Call] | None = None
+    tokens: dict[str, Any] | None = None
+
+
+def is_line(line: dict[str, Any]) -> bool:
+    """Whether the object is a session, or the header of one."""
+    return {"sessionId", "projectHash"} <= line.keys()
+
+
+def read(lines: list[dict[str, Any]]) -> Transcript:
+    """Read the lines of a session. The older form is a single line."""
+    header = next(filter(is_line, lines))
+    transcript = Transcript(created_at=timestamp(string_or_empty(header.get("startTime"))))
+    transcript.id = string_or_empty(header["sessionId"])
+    messages: dict[str, _Message] = {}
+    parents: dict[str, str | None] = {}
+    head = None
+    for line in lines:
+        settings = object_or_empty(line.get("$set", line))
+        if "messages" in settings:  # the whole history
+            head = None
+            for message in msgspec.convert(settings["messages"], list[_Message]):
+                messages[message.id], parents[message.id], head = message, head, message.id
+        elif "type" in line:
+            message = msgspec.convert(line, _Message)
+            if message.id not in messages:
+                parents[message.id], head = head, message.id
+            messages[message.id] = message
+        elif (target := string_or_empty(line.get("$rewindTo"))) in parents:
+            head = parents[target]
+        elif "$set" not in line and not is_line(line):
+            transcript.left_out[f"lines with {next(iter(line))!r:.40}"] += 1
+    for key in walk(transcript, parents, {}, head):
+        _add_message(transcript, messages[key])
+    if head is None:
+        transcript.go_to(Position())
+    return transcript
+
+
+def _add_message(transcript: Transcript, message: _Message) -> None:
+    transcript.begin(timestamp(message.timestamp), model=message.model)
+    if message.type == "gemini":
+        _add_answer(transcript, message)
+    elif message.type == "user":
+        parts = _parts(message.content)
+        # A result may be here as well as in its call. Only a call that still waits takes it.
+        for part in parts:
+            if response := object_or_empty(part.get("functionResponse")):
+                result = Result(_text(transcript, part), timestamp(message.timestamp))
+                transcript.add_results({string_or_empty(response.get("id")): [result]})
+        words = [part for part in parts if "functionResponse" not in part]
+        transcript.add_text("user", _text(transcript, words))
+    else:
+        transcript.left_out[f"notices of Gemini CLI of the type {message.type}"] += 1
+
+
+def _add_answer(transcript: Transcript, message: _Message) -> None:
+    before, results = len(transcript.messages), defaultdict[str, list[Result]](list)
+    for thought in message.thoughts or ():
+        texts = [string_or_empty(thought.get(name)) for name in ("subject", "description")]
+        transcript.add_text("assistant", "\n".join(filter(None, texts)), "reasoning")
+    calls = {call.id: call for call in message.tool_calls or ()}
+    for part in _parts(message.content):
+        if "functionCall" in part:
+            call = msgspec.convert(part["functionCall"], _Call)
+            calls.setdefault(call.id, call)
+        else:
+            kind = "reasoning" if part.get("thought") else "text"
+            transcript.add_text("assistant", _text(transcript, part), kind)
+    for call in calls.values():
+        transcript.add_call(call.name, call.args, call.id)
+        if call.result is not None:
+            output, time = _text(transcript, call.result), timestamp(call.timestamp)
+            results[call.id].append(Result(output, time, is_error=call.status == "error"))
+    usage = {_USAGE_NAMES.get(name, name): n for name, n in (message.tokens or {}).items()}
+    transcript.set_usage(before, usage, message.model)
+    transcript.add_results(results)
+
+
+def _parts(content: Any) -> list[dict[str, Any]]:
+    """Content is a text, a part, or a list of both."""
+    items = content if isinstance(content, list) else [content]
+    return objects([{"text": item} if isinstance(item, str) else item for item in items if item])
+
+
+def _text(transcript: Transcript, content: Any) -> str:
+    texts = []
+    for part in _parts(content):
+        if "functionResponse" in part:
+            value = object_or_empty(object_or_empty(part["functionResponse"]).get("response"))
+            only = next(iter(value.values())) if len(value) == 1 else None  # output, or error
+            texts.append(only if isinstance(only, str) else compact(value))
+        elif "inlineData" in part or "fileData" in part:
+            texts.append(transcript.missing_file("an attachment"))
+        else:
+            texts.append(string_or_empty(part["text"]) if "text" in part else compact(part))
+    return "\n".join(texts)

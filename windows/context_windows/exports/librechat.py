@@ -1,0 +1,92 @@
+"""Reads LibreChat's export of a conversation as JSON, with its branches as a list or nested."""
+
+from typing import Any
+
+import msgspec
+
+from context_windows.exports.transcripts import (
+    Transcript,
+    newest_leaf,
+    objects,
+    timestamp,
+    walk,
+)
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+
+
+class _Message(msgspec.Struct, rename="camel"):
+    message_id: str
+    is_created_by_user: bool
+    parent_message_id: str | None = None
+    created_at: str | None = None
+    model: str | None = None
+    text: str | None = None
+    content: Any = None
+    """The steps of an agent's answer. If it has any, `text` is blank or repeats them."""
+    error: bool | None = None
+    user: str | None = None
+    files: Any = None
+    attachments: Any = None
+    children: list[dict[str, Any]] | None = None
+
+
+def is_record(record: dict[str, Any]) -> bool:
+    """Whether the object is such an export."""
+    messages = record.get("messages")
+    first = object_or_empty(messages[0]) if isinstance(messages, list) and messages else {}
+    return "messagesTree" in record or {"isCreatedByUser", "messageId"} <= first.keys()
+
+
+def read(record: dict[str, Any]) -> Transcript:
+    """The export does not say which branch was shown, so the newest one is active."""
+    transcript = Transcript(title=string_or_empty(record.get("title")))
+    transcript.id = string_or_empty(record.get("conversationId"))
+    options = object_or_empty(record.get("options"))
+    transcript.instructions = string_or_empty(options.get("promptPrefix"))
+    found = msgspec.convert(record.get("messagesTree") or record.get("messages"), list[_Message])
+    for message in found:  # The list grows by the nested messages.
+        for child in msgspec.convert(message.children or [], list[_Message]):
+            found.append(msgspec.structs.replace(child, parent_message_id=message.message_id))
+    if user := next((message.user for message in found if message.user), None):
+        transcript.metadata["user_id"] = user
+    messages = {message.message_id: message for message in found}
+    parents = {key: message.parent_message_id for key, message in messages.items()}
+    if not any(parents.values()):
+        parents = dict(zip(messages, [None, *messages], strict=False))
+    times = {key: timestamp(message.created_at) for key, message in messages.items()}
+    for key in walk(transcript, parents, times, newest_leaf(parents, times)):
+        transcript.begin(times[key], model=messages[key].model)
+        _add_message(transcript, messages[key])
+    return transcript
+
+
+def _add_message(transcript: Transcript, message: _Message) -> None:
+    role = "user" if message.is_created_by_user else "assistant"
+    if message.error and role == "assistant":
+        transcript.left_out["answers that no model wrote, such as API errors"] += 1
+        return
+    for part in filter(None, objects(message.content) or [{"type": "text", "text": message.text}]):
+        kind = string_or_empty(part.get("type"))
+        value = part.get(kind)  # A part has its value under the name of its type.
+        if kind in ("text", "think"):
+            text = string_or_empty(object_or_empty(value).get("value", value))
+            transcript.add_text(role, text, "text" if kind == "text" else "reasoning")
+        elif kind == "tool_call":
+            _add_call(transcript, object_or_empty(value))
+        else:
+            transcript.left_out[f"blocks of the type {kind}"] += 1
+    for file in objects(message.files) + objects(message.attachments):
+        name = string_or_empty(file.get("filename") or file.get("type"))
+        transcript.add_text(role, transcript.missing_file(name))
+
+
+def _add_call(transcript: Transcript, given: dict[str, Any]) -> None:
+    """A call has its result with it. OpenAI's assistants nest both under the call's type."""
+    kind = string_or_empty(given.get("type"))
+    call = given | object_or_empty(given.get(kind))
+    name, call_id = string_or_empty(call.get("name")) or kind, string_or_empty(call.get("id"))
+    arguments = call.get("args") or call.get("arguments") or call.get("input") or {}
+    transcript.add_call(name, arguments_value(arguments), call_id)
+    if (output := call.get("output", call.get("outputs"))) is not None:
+        transcript.add_result(name, output if isinstance(output, str) else compact(output), call_id)

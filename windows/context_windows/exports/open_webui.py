@@ -1,0 +1,129 @@
+"""Reads a chat of Open WebUI's export, which has all branches as a tree of messages by id.
+
+Newer answers have their steps as items of OpenAI's Responses API. Older ones have reasoning and
+tool calls only as `<details>` elements in their text.
+"""
+
+import html
+import re
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from context_windows.exports import response_items
+from context_windows.exports.transcripts import (
+    Transcript,
+    newest_leaf,
+    objects,
+    timestamp,
+    walk,
+)
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import object_or_empty, string_or_empty
+
+_STEP = re.compile(r'<details type="(reasoning|tool_calls|code_interpreter)"')
+_ATTRIBUTE = re.compile(r' (id|name|arguments|result|output)="([^"]*+)"')
+
+
+class _Message(msgspec.Struct, rename="camel"):
+    role: str
+    parent_id: str | None = None
+    content: str | None = None
+    timestamp: float | None = None
+    model: str | None = None
+    output: list[dict[str, Any]] | None = None
+    usage: dict[str, Any] | None = None
+    files: Any = None
+    sources: Any = None
+    error: Any = None
+
+
+class _History(msgspec.Struct, rename="camel"):
+    messages: dict[str, _Message]
+    current_id: str | None = None
+
+
+class _Chat(msgspec.Struct):
+    history: _History
+    title: str | None = None
+    params: dict[str, Any] | None = None
+
+
+def is_record(record: dict[str, Any]) -> bool:
+    """Whether the object is a chat, with or without the fields of the export around it."""
+    history = object_or_empty(record.get("chat", record)).get("history")
+    return isinstance(object_or_empty(history).get("messages"), dict)
+
+
+def read(record: dict[str, Any]) -> Transcript:
+    """Read an element of the export. Its `user_id` stays in the metadata."""
+    chat = msgspec.convert(record.get("chat", record), _Chat)
+    created_at = timestamp(msgspec.convert(record.get("created_at"), float | str | None))
+    transcript = Transcript(title=chat.title, created_at=created_at, user_id=record.get("user_id"))
+    transcript.instructions = string_or_empty((chat.params or {}).get("system"))
+    messages, leaf = chat.history.messages, chat.history.current_id
+    parents = {key: message.parent_id for key, message in messages.items()}
+    times = {key: timestamp(message.timestamp) for key, message in messages.items()}
+    for key in walk(
+        transcript, parents, times, leaf if leaf in messages else newest_leaf(parents, times)
+    ):
+        transcript.begin(times[key], model=messages[key].model)
+        _add_message(transcript, messages[key])
+    return transcript
+
+
+def _add_message(transcript: Transcript, message: _Message) -> None:
+    before = len(transcript.messages)
+    if message.role != "assistant":
+        transcript.add_text(message.role, message.content or "")
+    elif message.output:
+        for item in message.output:
+            _add_item(transcript, item)
+    else:
+        _add_text_with_steps(transcript, message.content or "")
+    for file in objects(message.files):
+        name = string_or_empty(file.get("name") or file.get("type"))
+        transcript.add_text(message.role, transcript.missing_file(name))
+    transcript.set_usage(before, message.usage or {}, message.model)
+    transcript.left_out["lists of retrieved sources"] += bool(message.sources)
+    transcript.left_out["answers that no model wrote, such as API errors"] += bool(message.error)
+
+
+def _add_item(transcript: Transcript, item: dict[str, Any]) -> None:
+    if item.get("type") in response_items.RESULTS:
+        output = response_items.output(transcript, item)
+        transcript.add_result("tool", output, string_or_empty(item.get("call_id")))
+    elif item.get("type") in (*response_items.CALLS, "reasoning", "message"):
+        response_items.add_to_answer(transcript, item)
+    else:
+        transcript.left_out[f"items of the type {item.get('type')}"] += 1
+
+
+def _add_text_with_steps(transcript: Transcript, content: str) -> None:
+    first, *steps = _STEP.split(content)
+    transcript.add_text("assistant", first)
+    for kind, rest in zip(steps[::2], steps[1::2], strict=True):
+        element, _, text = rest.partition("</details>")
+        tag, _, body = element.partition(">")
+        body = html.unescape(body.split("</summary>", 1)[-1]).strip()
+        attributes = {name: _attribute(value) for name, value in _ATTRIBUTE.findall(tag)}
+        name, call_id = attributes.get("name", kind), attributes.get("id")
+        if kind == "reasoning":
+            lines = (line.removeprefix(">").removeprefix(" ") for line in body.split("\n"))
+            transcript.add_text("assistant", "\n".join(lines), "reasoning")
+        elif kind == "code_interpreter":
+            transcript.add_call(name, {"code": body})
+            transcript.add_result(name, attributes.get("output", ""))
+        else:
+            transcript.add_call(name, arguments_value(attributes.get("arguments") or "{}"), call_id)
+            transcript.add_result(name, attributes.get("result", body), call_id)
+        transcript.add_text("assistant", text.strip())
+
+
+def _attribute(value: str) -> str:
+    """Arguments and results are JSON, often a string of it, escaped for HTML."""
+    text = html.unescape(value)
+    with suppress(msgspec.DecodeError, RecursionError):
+        return msgspec.json.decode(text, type=str)
+    return text

@@ -1,0 +1,47 @@
+"""Reads the items of OpenAI's Responses API, which Codex and Open WebUI have in their logs."""
+
+from typing import Any
+
+from context_windows.exports.transcripts import Transcript, objects
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import compact, string_or_empty
+
+CALLS = ("function_call", "custom_tool_call", "local_shell_call", "tool_search_call")
+RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_output")
+
+
+def add_to_answer(transcript: Transcript, item: dict[str, Any]) -> None:
+    """Add a call, reasoning, or a message of the model."""
+    if (kind := item.get("type")) in CALLS:
+        given = item.get("input", item.get("action"))
+        arguments = arguments_value(item["arguments"]) if "arguments" in item else given
+        name = string_or_empty(item.get("name")) or kind.removesuffix("_call")
+        transcript.add_call(name, arguments, string_or_empty(item.get("call_id")))
+    elif kind == "reasoning":
+        found = texts(transcript, item.get("content") or item.get("summary"))
+        transcript.add_text("assistant", "\n\n".join(found), "reasoning")
+        transcript.left_out["blocks of encrypted reasoning"] += bool(item.get("encrypted_content"))
+    else:
+        transcript.add_text("assistant", "\n".join(texts(transcript, item.get("content"))))
+
+
+def output(transcript: Transcript, item: dict[str, Any]) -> str:
+    """The text of a result."""
+    value = item.get("output", item.get("tools"))
+    blocks = objects(value)
+    if blocks and all(str(block.get("type")).startswith("input_") for block in blocks):
+        return "\n".join(texts(transcript, value))
+    return value if isinstance(value, str) else compact(value)
+
+
+def texts(transcript: Transcript, content: Any) -> list[str]:
+    """The text of each block, with a note in place of an image."""
+    found = [content] if isinstance(content, str) else []
+    for block in objects(content):
+        if "text" in block:
+            found.append(string_or_empty(block["text"]))
+        elif block.get("type") == "input_image":
+            found.append(transcript.missing_file("image"))
+        else:
+            transcript.left_out[f"blocks of the type {block.get('type')}"] += 1
+    return found

@@ -1,0 +1,72 @@
+"""Reads a trajectory of SWE-agent: a .traj file, whose `history` has the model's messages."""
+
+from typing import Any
+
+import msgspec
+
+from context_windows.exports.transcripts import Transcript
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import string_or_empty
+
+
+class _Function(msgspec.Struct):
+    name: str
+    arguments: Any = {}
+
+
+class _Call(msgspec.Struct):
+    function: _Function
+    id: str | None = None
+
+
+class _Message(msgspec.Struct):
+    role: str
+    agent: str | None = None
+    content: str | list[dict[str, Any]] | None = None
+    is_demo: bool = False
+    thinking_blocks: list[dict[str, Any]] | None = None
+    tool_calls: list[_Call] | None = None
+    tool_call_ids: list[str] | None = None
+
+
+class _Trajectory(msgspec.Struct):
+    history: list[_Message]
+
+
+def is_record(record: dict[str, Any]) -> bool:
+    """Whether the object is a trajectory."""
+    history = record.get("history")
+    first = history[0] if isinstance(history, list) and history else None
+    return isinstance(first, dict) and {"role", "agent"} <= first.keys()
+
+
+def read(record: dict[str, Any]) -> Transcript:
+    """Read the messages of the main agent. Only the task counts as typed: later messages in the
+    user's role are the output of commands."""
+    history = msgspec.convert(record, _Trajectory).history
+    transcript, has_answered = Transcript(), False
+    for message in history:
+        if message.agent not in (None, history[0].agent):
+            transcript.left_out["messages of sub-agents"] += 1
+            continue
+        is_from_app = message.role == "user" and (has_answered or message.is_demo)
+        has_answered |= message.role == "assistant" and not message.is_demo
+        transcript.begin(typed=False if is_from_app else None)
+        _add_message(transcript, message)
+    return transcript
+
+
+def _add_message(transcript: Transcript, message: _Message) -> None:
+    given = message.content or ""
+    text = "\n".join(
+        string_or_empty(block["text"]) if "text" in block else transcript.missing_file("an image")
+        for block in ([{"text": given}] if isinstance(given, str) else given)
+    )
+    if message.role == "tool":
+        transcript.add_result("tool", text, next(iter(message.tool_call_ids or ()), None))
+        return
+    for block in message.thinking_blocks or ():
+        transcript.add_text(message.role, string_or_empty(block.get("thinking")), "reasoning")
+    transcript.add_text(message.role, text)
+    for call in message.tool_calls or ():
+        transcript.add_call(call.function.name, arguments_value(call.function.arguments), call.id)
