@@ -603,6 +603,12 @@ def marker_part(call_id: str) -> Part:
     return {"type": "tool_result", "tool_call_id": call_id, "output": MARKER_TEXT}
 
 
+def call_and_result(call_id: str, name: str, arguments: Any, output: str) -> tuple[Part, Part]:
+    """The parts of a call that no model has made, and of its result."""
+    call = {"type": "tool_call", "tool_call_id": call_id, "name": name, "input": arguments}
+    return call, {"type": "tool_result", "tool_call_id": call_id, "output": output}
+
+
 def with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
     """A result of message `seq` with `PLACEHOLDER_TEXT` as its output."""
     text = PLACEHOLDER_TEXT.format(seq)

@@ -1,186 +1,199 @@
-"""Replay recorded conversations, and compare ways to trim them by the model's bill.
+"""Replay recorded conversations, and compare ways to trim them by the model's bill and by what the
+model would have missed.
 
-FILE is an export in any form that `contextstore import` takes: lines such as {"messages": […]} with
-the messages of any SDK, the rows of a table as JSON or CSV, an export of ChatGPT or Claude, or a
-session of pi. A model call is assumed before each answer. No server or network is needed.
+FILE is a folder, or a file in any form that `contextstore import` takes: the log of a coding agent,
+the export of a chat app, lines such as {"messages": […]} with the messages of any SDK, or the rows
+of a table. A model call is assumed before each answer. No server or network is needed.
 """
 
 import argparse
+import json
+import multiprocessing
+import os
 import sys
-from collections import Counter
-from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import Future, ProcessPoolExecutor
+from itertools import chain, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-import genai_prices
+import genai_prices  # noqa: F401 - without the extra, the command must fail before it reads files
 import msgspec
 from tqdm import tqdm  # type: ignore[import-untyped]
 
 from context_windows.api.cache import Cache
-from context_windows.api.settings import Settings, read_settings
+from context_windows.api.settings import Arguments, Settings, read_settings
 from context_windows.errors import ApiError, InvalidFile, InvalidRequest
-from context_windows.exports import files
 from context_windows.models.names import plain_name
 from context_windows.replay import methods
 from context_windows.replay.picture import picture
-from context_windows.replay.prompt_caches import Input, cached_tokens_min
-from context_windows.replay.report import report, rows
-from context_windows.replay.scores import Conversation, Price, Score
+from context_windows.replay.prices import Prices, read_prices
+from context_windows.replay.prompt_caches import cached_tokens_min
+from context_windows.replay.recordings import Recording
+from context_windows.replay.report import Result, as_json, report, tables_of
+from context_windows.replay.samples import Chosen, Sample
+from context_windows.replay.scores import replay
+
+SAMPLE_CALLS = 3_000
+JOBS_MAX = 8
+"""Of the default. Each process holds a whole conversation."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Those that `run` reads."""
-    add = parser.add_argument
     parser.description, parser.formatter_class = __doc__, argparse.RawDescriptionHelpFormatter
-    add("files", nargs="+", metavar="FILE", help="plain or gzip; - for standard input")
-    add(
-        "--model",
-        default="claude-opus-4-5",
-        help="decides counts, prices and caching (default: %(default)s)",
-    )
-    add(
-        "--budget",
-        type=int,
-        action="append",
-        metavar="TOKENS",
-        help="may be given several times (default: 32000)",
-    )
-    add(
-        "--policy",
-        default="agent",
-        help='a strategy, or {"strategy": …, "config": {…}} (default: %(default)s)',
-    )
-    add(
+
+    def add(name: str, metavar: str, help: str, **more: Any) -> None:
+        shown = " (default: %(default)s)" if "default" in more else ""
+        parser.add_argument(name, metavar=metavar, help=help + shown, **more)
+
+    several = "may be given several times"
+    add("files", "FILE", "plain or gzip; - for standard input", nargs="+")
+    add("--model", "NAME", "decides counts, prices and caching", default="claude-opus-4-5")
+    add("--budget", "TOKENS", f"{several} (default: 32000)", type=int, action="append")
+    policy = f'a strategy, or {{"strategy": …, "config": {{…}}}}; {several}'
+    add("--policy", "POLICY", f"{policy} (default: {Arguments().policy})", action="append")
+    parser.add_argument(
         "--prices",
         type=float,
         nargs=3,
         metavar=("INPUT", "READ", "WRITE"),
         help="dollars for a million uncached, read and written tokens (default: from genai-prices)",
     )
-    add(
-        "--plot",
-        type=Path,
-        default=Path("replay.svg"),
-        metavar="FILE",
-        help="where to draw the result (default: %(default)s)",
-    )
+    add("--min-calls", "N", "skip conversations with fewer model calls", type=int, default=1)
+    add("--min-tokens", "N", "skip conversations with fewer tokens", type=int, default=0)
+    sample = "draw conversations until they have so many model calls"
+    add("--sample", "CALLS", sample, type=int, default=SAMPLE_CALLS)
+    parser.add_argument("--all", action="store_true", help="replay all conversations, not a sample")
+    add("--jobs", "N", "processes", type=int, default=min(os.cpu_count() or 1, JOBS_MAX))
+    parser.add_argument("--json", action="store_true", help="print JSON, with each conversation")
+    add("--plot", "FILE", "where to draw the result", type=Path, default=Path("replay.svg"))
 
 
 def run(options: argparse.Namespace) -> None:
     """Print the tables, and write the plot. Raises `ApiError`."""
-    budgets, cache = sorted({*(options.budget or [32_000])}), Cache()
-    _settings(options, budgets[0], {}, cache)  # Its errors come before a long read.
-    ours = "our policy" if "{" in options.policy else f"our {options.policy}"
-    price = _price(options.model, options.prices)
-    names = [*methods.baselines(0, len), ours]
-    full = Score()
-    scores = {at: {methods.FULL: full} | {name: Score() for name in names} for at in budgets}
-    runs = [(methods.FULL, budgets[0]), *((name, at) for at in budgets for name in names)]
-    chats = [*_read(options.files)]
-    count = 0
-    with tqdm(
-        total=sum(len(each.messages) for each in chats), bar_format=_BAR, disable=None
-    ) as bar:
-        for chat in chats:
-            try:
-                settings = {at: _settings(options, at, chat.config, cache) for at in budgets}
-                replayed = Conversation(_active_branch(chat), settings[budgets[0]], cache)
-            except ApiError as error:
-                bar.write(f"Left out {chat.id}: {error.message}", sys.stderr)
-                continue
-            count += bool(replayed)
-            for name, at in runs:
-                for _ in replayed.replay(name, settings[at], price, scores[at][name]):
-                    bar.update(len(chat.messages) / len(runs) / len(replayed))
-        bar.leave = False
-    if not full.calls:
-        raise InvalidFile("No conversation has an answer of a model, so there is nothing to bill.")
-    title = f"{full.calls:,} calls of {options.model} in {count:,} conversation{'s' * (count > 1)}"
-    tables = {at: rows(of_budget) for at, of_budget in scores.items()}
-    print(title, report(tables), sep="\n\n")
-    least = cached_tokens_min(plain_name(options.model))
-    print(f"This model is taken to cache nothing below {least:,} tokens.")
-    if methods.LANGCHAIN not in names:
-        print("With langchain-core installed, its trim_messages is compared too.")
+    if min(options.min_calls, options.sample, options.jobs) < 1:
+        raise InvalidRequest("--min-calls, --sample and --jobs take a number of at least 1.")
+    comparison = _comparison(options)
+    sample = Sample(options.files, options.min_calls, None if options.all else options.sample)
+    results, small = [], 0
+    outcomes = _outcomes(comparison, sample, options.jobs)
+    for outcome in tqdm(outcomes, unit=" conversations", leave=False, disable=None):
+        if isinstance(outcome, Result):
+            results.append(outcome)
+        elif outcome:
+            tqdm.write(outcome, sys.stderr)
+        else:
+            small += 1
+    if not results:
+        raise InvalidFile(
+            f"No conversation has at least {options.min_calls:,} answers of a model and"
+            f" {options.min_tokens:,} tokens, so there is nothing to bill."
+        )
+    tables, count, skipped = tables_of(results), len(results), sample.short + small
+    calls = tables[comparison.budgets[0]][0].score.calls
+    title = f"{calls:,} calls of {options.model} in {count:,} conversation{'s' * (count > 1)}"
+    if options.json:
+        about = {"model": options.model, "is_sample": sample.is_partial, "skipped": skipped}
+        print(json.dumps(about | as_json(results)))
+    else:
+        print(title)
+        if sample.is_partial:
+            print("This is a random sample. Add --all to replay every conversation.")
+        if skipped:
+            print(f"Skipped for having too few model calls or tokens: {skipped:,}.")
+        print(f"\n{report(tables)}")
+        least = cached_tokens_min(plain_name(options.model))
+        print(f"This model is taken to cache nothing below {least:,} tokens.")
     try:
         options.plot.write_text(picture(title, tables), "utf-8")
     except OSError as error:
         raise InvalidFile(f"{options.plot} cannot be written: {error.strerror}.") from None
-    print(f"\nThe plot is in {options.plot}.")
+    print(f"\nThe plot is in {options.plot}.", file=sys.stderr if options.json else sys.stdout)
 
 
-_BAR = "{percentage:3.0f} % |{bar}| {elapsed}, {remaining} left"
+class _Comparison(NamedTuple):
+    """What is done with each conversation. It is sent to other processes."""
 
+    prices: Prices
+    budgets: list[int]
+    policies: Mapping[str, Any]
+    """By the name of their row."""
+    tokens_min: int
 
-def _settings(
-    options: argparse.Namespace, budget: int, config: dict[str, Any], cache: Cache
-) -> Settings:
-    try:
-        is_json = options.policy.lstrip().startswith("{")
-        policy = msgspec.json.decode(options.policy) if is_json else options.policy
-    except msgspec.DecodeError as error:
-        raise InvalidRequest(f"--policy is not JSON: {error}.") from None
-    return read_settings(
-        cache,
-        model=options.model,
-        budget=budget,
-        policy=policy,
-        format="anthropic" if plain_name(options.model).startswith("claude") else "openai",
-        instructions=config.get("instructions"),
-        tools=config.get("tools"),
-        cache_marks=True,
-    )
+    def outcome(self, chosen: Chosen) -> Result | str | None:
+        """The result, or why the conversation is left out. None if it has too few tokens."""
+        try:
+            return self._result(chosen)
+        except ApiError as error:
+            return f"Left out {chosen.file}, {chosen.chat.id}: {error.message}"
 
-
-def _price(model: str, given: Sequence[float] | None) -> Price:
-    """With the higher prices of large requests. Raises `InvalidRequest`."""
-    if given:
-        if not (given[0] > 0 and all(0 <= each < 1e6 for each in given)):
-            raise InvalidRequest("--prices takes dollars, as in --prices 3 0.3 3.75.")
-        plain, read, write = (dollars / 1e6 for dollars in given)
-        return lambda used: (
-            plain * (used.total - used.read - used.written)
-            + read * used.read
-            + write * used.written
+    def settings(self, policy: Any, budget: int, config: Mapping[str, Any]) -> Settings:
+        model = self.prices.model
+        return read_settings(
+            Cache(0),
+            model=model,
+            budget=budget,
+            policy=policy,
+            format="anthropic" if plain_name(model).startswith("claude") else "openai",
+            instructions=config.get("instructions"),
+            tools=config.get("tools"),
         )
 
-    @lru_cache(maxsize=1 << 16)
-    def listed(used: Input) -> float:
-        usage = genai_prices.Usage(
-            input_tokens=used.total, cache_read_tokens=used.read, cache_write_tokens=used.written
+    def _result(self, chosen: Chosen) -> Result | None:
+        # With a usage, the instructions and the tools count as the app's own prompt.
+        has_usage = any(message.get("usage") for message in chosen.chat.messages)
+        config, policy = {} if has_usage else chosen.chat.config, next(iter(self.policies.values()))
+        # The rivals share the counts of the first policy, unless that one compresses results.
+        if self.settings(policy, self.budgets[0], config).plan.strategy.compress:
+            policy = "last_n"
+        settings = self.settings(policy, self.budgets[0], config)
+        recording = Recording(chosen.chat, settings, Cache())
+        if recording.tokens < self.tokens_min or not recording.calls:
+            return None
+        real = {methods.AS_IT_RAN: replay(recording, methods.AS_IT_RAN, settings, self.prices)}
+        policies = {**dict.fromkeys(methods.RIVALS, policy), **self.policies}
+        scores = {budget: dict(real) for budget in self.budgets}
+        for budget, of_budget in scores.items():
+            for name, each in policies.items():
+                settings = self.settings(each, budget, config)
+                of_budget[name] = replay(recording, name, settings, self.prices)
+        return Result(
+            chosen.file, chosen.chat.id, recording.tokens, recording.prompt_tokens, scores
         )
-        return float(genai_prices.calc_price(usage, plain_name(model)).input_price)
-
-    try:
-        listed(Input(1))
-    except LookupError:
-        raise InvalidRequest(
-            f"The prices of {model!r} are not known; give them as in --prices 3 0.3 3.75."
-        ) from None
-    return listed
 
 
-def _read(names: Sequence[str]) -> Iterator[files.Conversation]:
-    """Says on standard error what is left out. Raises `InvalidFile`."""
-    left_out = Counter[str]()
-    for name in names:
-        with files.open_conversations(name) as file:
-            for entry in iter(file.next, None):
-                if entry.conversation is None:
-                    print(f"Left out {name}, {entry.location}: {entry.problem}", file=sys.stderr)
-                else:
-                    left_out += entry.conversation.left_out
-                    yield entry.conversation
-    for what, count in left_out.items():
-        print(f"Left out: {count:,} {what}", file=sys.stderr)
+def _comparison(options: argparse.Namespace) -> _Comparison:
+    """Raises `ApiError` for invalid options, before a long read."""
+    policies = {}
+    for given in options.policy or [Arguments().policy]:
+        try:
+            is_json = given.lstrip().startswith("{")
+            policies[f"our {given}"] = msgspec.json.decode(given) if is_json else given
+        except msgspec.DecodeError as error:
+            raise InvalidRequest(f"--policy is not JSON: {error}.") from None
+    budgets = sorted({*(options.budget or [32_000])})
+    prices = read_prices(options.model, options.prices)
+    comparison = _Comparison(prices, budgets, policies, options.min_tokens)
+    for policy in policies.values():
+        comparison.settings(policy, budgets[0], {})
+    return comparison
 
 
-def _active_branch(chat: files.Conversation) -> list[dict[str, Any]]:
-    branch = []
-    seq = len(chat.messages) if chat.head_seq is None else chat.head_seq
-    while seq:
-        branch.append(message := dict(chat.messages[seq - 1]))
-        parent = message.pop("parent", None)
-        seq = parent if type(parent) is int and 0 <= parent < seq else seq - 1
-    return branch[::-1]
+def _outcomes(
+    comparison: _Comparison, sample: Iterable[Chosen], jobs: int
+) -> Iterator[Result | str | None]:
+    """In order. Only a few conversations are in memory at a time."""
+    rest = iter(sample)
+    first = [*islice(rest, 2)]
+    if jobs == 1 or len(first) < 2:
+        yield from map(comparison.outcome, chain(first, rest))
+        return
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
+        running = deque[Future[Result | str | None]]()
+        for chosen in chain(first, rest):
+            running.append(pool.submit(comparison.outcome, chosen))
+            if len(running) > 4 * jobs:
+                yield running.popleft().result()
+        yield from (each.result() for each in running)

@@ -5,31 +5,32 @@ Each uses our token counts, so that they differ only in what they choose.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import accumulate, takewhile
-from typing import Any
-
-import msgspec
+from itertools import takewhile
 
 from context_windows.compaction.plan import Plan
 from context_windows.compaction.replay import Replay
-from context_windows.messages.cuts import all_cuts
-from context_windows.window.items import SYSTEM_ROLES, Item
+from context_windows.messages.parts import CALL_AND_RESULT, RESULT
+from context_windows.window.items import (
+    PLACEHOLDER_TOKENS,
+    SYSTEM_ROLES,
+    Item,
+    MessageItem,
+    edited,
+)
 
 Method = Callable[[Sequence[Item]], Sequence[Item]]
-Counter = Callable[[list[dict[str, Any]]], int]
-"""The tokens of a message with these parts."""
+IsTyped = Callable[[Item], bool]
+"""Whether the user has typed a message."""
+Summarize = Callable[[Sequence[Item]], Item]
+"""Has the model write a summary of these messages."""
 
-FULL, OLDEST, LANGCHAIN = "the full history", "drop the oldest", "LangChain's trim_messages"
-CAREFUL, IN_STEPS = "careful", "careful, in large steps"
+AS_IT_RAN = "the log as it ran"
+NEWEST_HALF, CLEARING, SUMMARIES = "keep the newest half", "clear old results", "summaries"
+RIVALS = NEWEST_HALF, CLEARING, SUMMARIES
 
-
-def baselines(budget: int, count: Counter) -> dict[str, Method]:
-    """For one conversation, by name. LangChain's is there if `langchain-core` is installed."""
-    found: dict[str, Method] = {OLDEST: lambda history: drop_oldest(history, budget)}
-    if trimmer := langchain(budget):
-        found[LANGCHAIN] = trimmer
-    found[CAREFUL] = lambda history: careful(history, budget, count)
-    return found | {IN_STEPS: in_large_steps(budget, count)}
+RESULTS_KEPT, CLEARED_SHARE_MIN = 3, 1 / 6
+"""As in the example of Anthropic's "Context editing": `keep` 3, and `clear_at_least` 5,000 tokens
+with a `trigger` of 30,000."""
 
 
 def ours(plan: Plan) -> Method:
@@ -44,74 +45,44 @@ def ours(plan: Plan) -> Method:
     return window
 
 
-def drop_oldest(history: Sequence[Item], budget: int) -> Sequence[Item]:
-    """The newest messages that fit."""
-    sizes = accumulate(item.tokens for item in reversed(history))
-    return history[len(history) - sum(1 for _ in takewhile(budget.__ge__, sizes)) :]
+def newest_half(budget: int, is_typed: IsTyped) -> Method:
+    """When the window is full, keep the system prompt, the last question, and the newest whole
+    steps in half of the room."""
+
+    def shrink(window: list[Item]) -> list[Item]:
+        system = _system_prompt(window)
+        room = budget - size(system)
+        return [*system, *_newest_steps(window[len(system) :], room // 2, room, is_typed)]
+
+    return _when_full(budget, shrink)
 
 
-def careful(history: Sequence[Item], budget: int, count: Counter) -> Sequence[Item]:
-    """What a good engineer writes: keep the system prompt, drop whole turns, then the old calls of
-    the last turn with their results, and then cut the last message."""
-    system = [*takewhile(lambda item: item.role in SYSTEM_ROLES, history)]
-    rest, room = history[len(system) :], budget - size(system)
-    first = len(rest) - len(drop_oldest(rest, room))
-    turns = [at for at, item in enumerate(rest) if item.is_question()] or [0]
-    if (start := next((at for at in [0, *turns] if at >= first), None)) is not None:
-        return [*system, *rest[start:]]
-    question, steps = rest[turns[-1]], rest[turns[-1] + 1 :]
-    first = len(steps) - len(drop_oldest(steps, room - question.tokens))
-    starts = [at for at, item in enumerate(steps) if item.role == "assistant"] or [0]
-    kept = [*system, question, *steps[next((at for at in starts if at >= first), starts[-1]) :]]
-    return [*kept[:-1], _cut(kept[-1], budget - size(kept[:-1]), count)]
+def clearing(budget: int) -> Method:
+    """When the window is full, replace all but the newest results by a placeholder, unless that
+    frees too little. Nothing else leaves, so the window may outgrow the budget."""
 
-
-def in_large_steps(budget: int, count: Counter) -> Method:
-    """`careful`, to half of the budget when that is full. It has to remember its window."""
-    window: list[Item] = []
-    seen = 0
-
-    def trimmed(history: Sequence[Item]) -> Sequence[Item]:
-        nonlocal window, seen
-        window, seen = [*window, *history[seen:]], len(history)
-        if size(window) > budget:
-            system = size([*takewhile(lambda item: item.role in SYSTEM_ROLES, window)])
-            window = [*careful(window, (budget + system) // 2, count)]
+    def shrink(window: list[Item]) -> list[Item]:
+        results = [(at, part) for at, item in enumerate(window) for part in _results(item)]
+        freed = {each: _freed(window[each[0]], each[1]) for each in results[:-RESULTS_KEPT]}
+        if sum(freed.values()) >= CLEARED_SHARE_MIN * budget:
+            for (at, part), tokens in freed.items():
+                if tokens and type(item := window[at]) is MessageItem:
+                    window[at] = edited(item, cleared=[part])
         return window
 
-    return trimmed
+    return _when_full(budget, shrink)
 
 
-def langchain(budget: int) -> Method | None:
-    """`trim_messages`, with the options that its documentation recommends for a chat."""
-    try:
-        import langchain_core.messages as theirs  # type: ignore[import-not-found]
-    except ImportError:
-        return None
-    messages: list[Any] = []
+def summaries(budget: int, is_typed: IsTyped, summarize: Summarize) -> Method:
+    """When the window is full, keep the system prompt, a summary, the last question, and the newest
+    whole steps in a quarter of the room."""
 
-    def converted(item: Item, id: str) -> Any:
-        if item.role in SYSTEM_ROLES:
-            return theirs.SystemMessage("", id=id)
-        if item.is_results_alone():
-            return theirs.ToolMessage("", id=id, tool_call_id="")
-        return (theirs.HumanMessage if item.is_question() else theirs.AIMessage)("", id=id)
+    def shrink(window: list[Item]) -> list[Item]:
+        start = [*(system := _system_prompt(window)), summarize(window)]
+        room = budget - size(start)
+        return [*start, *_newest_steps(window[len(system) :], room // 4, room, is_typed)]
 
-    def trimmed(history: Sequence[Item]) -> Sequence[Item]:
-        messages.extend(
-            converted(history[at], str(at)) for at in range(len(messages), len(history))
-        )
-        kept = theirs.trim_messages(
-            messages,
-            max_tokens=budget,
-            token_counter=lambda some: size([history[int(each.id)] for each in some]),
-            strategy="last",
-            start_on="human",
-            include_system=True,
-        )
-        return [history[int(each.id)] for each in kept]
-
-    return trimmed
+    return _when_full(budget, shrink)
 
 
 def size(items: Sequence[Item]) -> int:
@@ -119,13 +90,69 @@ def size(items: Sequence[Item]) -> int:
     return sum([item.tokens for item in items])
 
 
-def _cut(item: Item, room: int, count: Counter) -> Item:
-    """The message with so little of its last part that it fits, or else with the least."""
-    message = msgspec.json.decode(item.body)
-    for part in all_cuts(message["parts"][-1]):
-        if item.tokens <= room:
+def _when_full(budget: int, shrink: Callable[[list[Item]], list[Item]]) -> Method:
+    """A window that only grows until it is over the budget, so that the cache can serve it."""
+    window: list[Item] = []
+    seen = 0
+
+    def trimmed(history: Sequence[Item]) -> Sequence[Item]:
+        nonlocal window, seen
+        window = [*window, *(item for item in history[seen:] if not item.is_blank())]
+        seen = len(history)
+        if size(window) > budget:
+            window = shrink(window)
+        return window
+
+    return trimmed
+
+
+def _system_prompt(window: Sequence[Item]) -> list[Item]:
+    return [*takewhile(lambda item: item.role in SYSTEM_ROLES, window)]
+
+
+def _newest_steps(items: list[Item], target: int, room: int, is_typed: IsTyped) -> list[Item]:
+    """The last question, and as many steps as fit in `target` tokens. The newest step always stays,
+    and is cut if it does not fit in the `room`."""
+    asked = next((at for at in reversed(range(len(items))) if is_typed(items[at])), len(items))
+    question = [item for item in items[asked : asked + 1] if not item.has_links()]
+    calls = {id for item in items for id in item.call_ids()}
+    start, tokens, awaited = len(items), size(question), set[str]()
+    for at, item in reversed([*enumerate(items)]):
+        tokens += 0 if item in question else item.tokens
+        if tokens > target and start < len(items):
             break
-        parts = [*message["parts"][:-1], part]
-        body = msgspec.json.encode({**message, "parts": parts})
-        item = msgspec.structs.replace(item, body=body, tokens=count(parts))
-    return item
+        awaited |= calls.intersection(item.parts[part].call_id for part in _results(item))
+        awaited -= item.call_ids()
+        if not awaited and not (at and item.role == items[at - 1].role == "assistant"):
+            start = at
+    return _cut([*(question if asked < start else ()), *items[start:]], room)
+
+
+def _cut(items: list[Item], room: int) -> list[Item]:
+    """Shorten the largest part again and again, until the items fit or no part can be shorter."""
+    while size(items) > room:
+        cuts = [
+            (item.part_tokens(position), at, position, depth + 1, item)
+            for at, item in enumerate(items)
+            if type(item) is MessageItem
+            for position, part in item.active_parts()
+            if (depth := dict(item.cuts).get(position, 0)) < len(part.cut_tokens)
+        ]
+        if not cuts:
+            break
+        _, at, position, depth, item = max(cuts)
+        items[at] = edited(item, cuts=[(position, depth)])
+    return items
+
+
+def _results(item: Item) -> list[int]:
+    """Their positions in the item."""
+    return [at for at, part in enumerate(item.parts) if part.kind in (RESULT, CALL_AND_RESULT)]
+
+
+def _freed(item: Item, position: int) -> int:
+    """The tokens that clearing a result would save."""
+    if type(item) is not MessageItem or position in item.cleared:
+        return 0
+    part = item.parts[position]
+    return max(0, (part.tokens if part.kind == RESULT else part.output_tokens) - PLACEHOLDER_TOKENS)

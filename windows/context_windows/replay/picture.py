@@ -5,9 +5,10 @@ from html import escape
 
 from context_windows.replay.report import Row, Tables, percent
 
-WIDTH, MARGIN, LINE = 830, 24, 22
-BARS_LEFT, BARS_WIDTH = 200, 290
-COLUMNS = {"faulty windows": 650, "task kept": 725, "identifiers": WIDTH - MARGIN}
+WIDTH, MARGIN, LINE = 870, 24, 22
+BILL_LEFT, BILL_WIDTH = 180, 150
+LOSS_LEFT, LOSS_WIDTH = 440, 100
+COLUMNS = {"to-dos lost": 690, "user's messages kept": WIDTH - MARGIN}
 """With the position of their right edges."""
 
 STYLE = """
@@ -19,17 +20,23 @@ STYLE = """
 
 
 def picture(title: str, tables: Tables) -> str:
-    """A bar for the bill of each method, with what its windows have kept."""
-    scale = BARS_WIDTH / max(row.ratio for rows in tables.values() for row in rows)
+    """For each method, a bar for its bill and one for its lost edits, with its other losses."""
+    every = [row for rows in tables.values() for row in rows]
+    bill_scale = BILL_WIDTH / max(row.ratio for row in every)
+    loss_scale = LOSS_WIDTH / (max(row.shares["edits lost"] or 0 for row in every) or 1)
     y, shapes = MARGIN + 14, [_text(MARGIN, MARGIN + 14, title, "bold", 15)]
     for budget, rows in tables.items():
         y += 2 * LINE - 6
-        shapes.append(_text(MARGIN, y, f"Budget: {budget:,} tokens", "bold"))
-        shapes.append(_text(BARS_LEFT, y, "input bill; the full history is 1", "soft"))
+        shapes.append(_text(MARGIN, y, f"Budget: {budget:,}", "bold"))
+        shapes.append(_text(BILL_LEFT, y, "input bill (range over conversations)", "soft"))
+        shapes.append(_text(LOSS_LEFT, y, "edits whose text had left", "soft"))
         shapes += [_text(x, y, name, "soft end") for name, x in COLUMNS.items()]
         for row in rows:
             y += LINE
-            shapes += _bar(row, y, scale, is_ours=row is rows[-1])
+            shapes += _row(row, y, bill_scale, loss_scale)
+    if any(row.score.over_budget for row in every):
+        y += LINE + 6
+        shapes.append(_text(MARGIN, y, "* Some of its requests are over the budget.", "soft"))
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {y + MARGIN}" role="img"'
         ' font-family="system-ui, sans-serif">',
@@ -39,15 +46,19 @@ def picture(title: str, tables: Tables) -> str:
     return "\n".join([*lines, *shapes, "</svg>\n"])
 
 
-def _bar(row: Row, y: int, scale: float, *, is_ours: bool) -> Iterator[str]:
-    width, weight = max(1.0, row.ratio * scale), "bold" if is_ours else ""
-    yield _text(BARS_LEFT - 8, y, row.name, f"end {weight}")
-    colour = "ours" if is_ours else "other"
-    yield f'<rect class="{colour}" x="{BARS_LEFT}" y="{y - 12}" width="{width:.1f}" height="15"/>'
-    yield _text(round(BARS_LEFT + width + 7), y, f"{row.ratio:.2f}", weight)
-    cells = f"{row.score.faulty:,}", percent(row.task), percent(row.identifiers)
-    for x, cell in zip(COLUMNS.values(), cells, strict=True):
-        yield _text(x, y, cell, f"end {weight}")
+def _row(row: Row, y: int, bill_scale: float, loss_scale: float) -> Iterator[str]:
+    weight, colour = ("bold", "ours") if row.is_ours else ("", "other")
+    yield _text(BILL_LEFT - 8, y, row.name + " *" * bool(row.score.over_budget), f"end {weight}")
+    spread = f" ({row.ratio_min:.2f}-{row.ratio_max:.2f})" * (row.ratio_min < row.ratio_max)
+    lost = row.shares["edits lost"]
+    for x, width, label in (
+        (BILL_LEFT, row.ratio * bill_scale, f"{row.ratio:.2f}{spread}"),
+        (LOSS_LEFT, (lost or 0) * loss_scale, percent(lost)),
+    ):
+        yield f'<rect class="{colour}" x="{x}" y="{y - 12}" width="{width:.1f}" height="15"/>'
+        yield _text(round(x + width + 7), y, label, weight)
+    for name, x in COLUMNS.items():
+        yield _text(x, y, percent(row.shares[name]), f"end {weight}")
 
 
 def _text(x: int, y: int, text: str, style: str, size: float = 12.5) -> str:

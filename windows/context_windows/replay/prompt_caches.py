@@ -3,18 +3,19 @@
     blocks, cache = BlockReader("anthropic", model, tokenizer), PromptCache(ANTHROPIC)
     used = cache.serve(blocks.read(request))
 
-The rules and their sources are those of `formats.cache_marks`. Nothing expires.
+The rules and their sources are those of `formats.cache_marks`. A pause that is longer than
+`CACHE_LIFETIME_MS` empties the cache.
 """
 
 import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
-from itertools import accumulate
 from typing import Any, NamedTuple
 
 import msgspec
 
 from context_windows import formats, tokens
+from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, count_marks, without_marks
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
@@ -63,7 +64,7 @@ class BlockReader:
         (read,) = formats.read(without_marks(message), self._format)
         counts = tokens.count_parts(self._tokenizer, read.parts, self._model)
         counts[0] += MESSAGE_OVERHEAD_TOKENS
-        digests = [_digest(_encode([read.role, part])) for part in read.parts]
+        digests = [digest(_encode([read.role, part])) for part in read.parts]
         *first, last = map(Block, digests, counts)
         return [*first, last._replace(is_marked=count_marks(message) > 0)]
 
@@ -74,23 +75,48 @@ def cached_tokens_min(model: str) -> int:
     return next(larger, 1_024)
 
 
+class Prefixes:
+    """A key and the tokens for each beginning of a request, the shortest first."""
+
+    def __init__(self) -> None:
+        self.keys: list[int] = []
+        self.sizes: list[int] = []
+
+    def add(self, digest: bytes, tokens: int) -> None:
+        """Add a block to the request."""
+        key, size = (self.keys[-1], self.sizes[-1]) if self.keys else (0, 0)
+        self.keys.append(hash((key, digest)))
+        self.sizes.append(size + tokens)
+
+
 class PromptCache:
     """The cache for one conversation. `provider` is the result of `marking_provider`. Without one,
-    any beginning of an earlier request is cached: that is the perfect cache."""
+    any beginning of an earlier request is cached. Each request begins with `prompt_tokens` that all
+    conversations share, so they are always cached."""
 
-    def __init__(self, provider: str, model: str = "") -> None:
-        self._provider, self._tokens_min = provider, cached_tokens_min(model)
-        self._written: dict[bytes, None] = {}
-        """Digests of beginnings, the oldest first."""
+    def __init__(self, provider: str, model: str = "", prompt_tokens: int = 0) -> None:
+        self._provider, self._prompt_tokens = provider, prompt_tokens
+        self._tokens_min = cached_tokens_min(model) - prompt_tokens
+        self._written: dict[int, None] = {}
+        """Keys of beginnings, the oldest first."""
+        self._used_ms = 0
 
-    def serve(self, blocks: Sequence[Block]) -> Input:
-        """Bill a request, and remember what it has written."""
-        sizes = [*accumulate(block.tokens for block in blocks)]
-        keys = [*accumulate((block.digest for block in blocks), lambda a, b: _digest(a + b))]
+    def serve(self, blocks: Sequence[Block], at_ms: int = 0) -> Input:
+        """Bill a request at this time, and remember what it has written."""
+        prefixes = Prefixes()
+        for block in blocks:
+            prefixes.add(block.digest, block.tokens)
         marks = [at for at, block in enumerate(blocks) if block.is_marked]
-        searched: Sequence[int] = range(len(blocks))
+        return self.serve_marked(prefixes, marks, at_ms)
+
+    def serve_marked(self, prefixes: Prefixes, marks: Sequence[int], at_ms: int) -> Input:
+        """`serve`, for a request whose blocks at these ascending positions are marked."""
+        if at_ms - self._used_ms > CACHE_LIFETIME_MS:
+            self._written.clear()
+        self._used_ms, keys, sizes = at_ms, prefixes.keys, prefixes.sizes
+        searched: Sequence[int] = range(len(keys))
         if not self._provider:
-            marks = [*searched]
+            marks = searched
         elif self._provider == OPENAI:
             marks = [*marks[-OPENAI_MARKS_MAX:], *searched[-1:]]
             latest = {*[*self._written][-OPENAI_POSITIONS_MAX:]}
@@ -102,8 +128,10 @@ class PromptCache:
         for at in marks:
             self._written[keys[at]] = self._written.pop(keys[at], None)
         written = max(0, sizes[marks[-1]] - read) if marks else 0
-        return Input(sizes[-1] if sizes else 0, read, written)
+        total = sizes[-1] if sizes else 0
+        return Input(self._prompt_tokens + total, self._prompt_tokens + read, written)
 
 
-def _digest(data: bytes) -> bytes:
+def digest(data: bytes) -> bytes:
+    """The identity of a block."""
     return blake2b(data, digest_size=12).digest()

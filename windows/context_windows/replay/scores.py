@@ -1,46 +1,36 @@
-"""Replays a conversation under each method, and scores the windows: their bill, their faults, and
-what they keep."""
+"""Replays a recording under one method, and scores its windows: their bill, their faults, and what
+the model misses in them.
 
-import re
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
-from itertools import islice
+A model that misses a line or a name is taken to read it again. That costs one more call, and the
+read joins the history like any other message. What the user has typed and to-do items cannot be
+read again, so they are only counted.
+"""
+
+from collections.abc import Sequence
+from dataclasses import astuple, dataclass
+from operator import add
 from typing import Any
 
-import msgspec
-
 from context_windows import tokens
-from context_windows.api.cache import Cache
-from context_windows.api.requests import Settled, write_request
-from context_windows.api.sdk_objects import given_messages
 from context_windows.api.settings import Settings
-from context_windows.api.windows import Messages
-from context_windows.compaction.replay import Checkpoint
 from context_windows.formats.cache_marks import marking_provider
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, part_kind
+from context_windows.messages.parts import CALL, call_and_result
 from context_windows.models.names import plain_name
 from context_windows.preparation.histories import History
 from context_windows.replay import methods
-from context_windows.replay.prompt_caches import BlockReader, Input, PromptCache
-from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES, Item, MessageItem
+from context_windows.replay.contents import Content, View
+from context_windows.replay.needs import names_in
+from context_windows.replay.prices import Prices
+from context_windows.replay.prompt_caches import PromptCache
+from context_windows.replay.recordings import Call, Recording
+from context_windows.window.items import Item, timestamp
 
-Price = Callable[[Input], float]
-"""What a request costs."""
-
-FOLLOW_UP_WORDS_MAX = 8
-"""A request of so few words, such as "go on", needs the longer one before it."""
-
-OVER_BUDGET, SPLIT = "over the budget", "a call without its result, or the reverse"
-EMPTY, NO_SYSTEM = "no message", "no system prompt"
-
-_OUTPUT = re.compile(r"\s*(<(returncode|output|warning|tool_|function_)|observation:)", re.I)
-"""An agent without tool calls writes its commands as blocks of code, and gets their output as a
-user's message that begins so."""
-
-_WORD = re.compile(r"(?<![\w./@-])[\w./@-]*\w", re.ASCII)
-_IDENTIFIER = re.compile(r"\w[/_@]\w|\w\.[a-z]|[a-z][A-Z]|[A-Za-z]\d|\d[A-Z]|\d{5}|^[A-Z]{3}$")
-"""Paths, names in code, ids and codes. This is not the rule by which `agent` chooses its own."""
+READ_TOKENS_MAX = 2_000
+"""Of what the model reads again before one answer. In a small budget it is an eighth."""
+SUMMARY_TOKENS_MAX = 2_000
+"""In a small budget it is an eighth."""
+READ_CALL_TOKENS = 100
+"""The output of the model call that asks for a read."""
 
 
 @dataclass(slots=True)
@@ -48,166 +38,182 @@ class Score:
     """Sums over the model calls of one method at one budget."""
 
     calls: int = 0
+    """Those of the recording. Reads and summaries take further ones."""
     bill: float = 0.0
-    perfect_bill: float = 0.0
-    """If any beginning of an earlier request were cached."""
-    uncached_bill: float = 0.0
+    """Dollars for all input, and for the output of the further calls."""
     tokens: int = 0
     cached_tokens: int = 0
+    """Both are of all input."""
+    reads: int = 0
+    over_budget: int = 0
+    split: int = 0
+    """Requests that have a call without its result, or the reverse."""
     faulty: int = 0
-    faults: Counter[str] = field(default_factory=Counter)
-    with_task: int = 0
-    identifiers: int = 0
-    """Those that the answers use in their calls, and have from earlier messages."""
-    kept_identifiers: int = 0
+    """Requests with either fault."""
+    edits: int = 0
+    lost_edits: int = 0
+    todos: int = 0
+    lost_todos: int = 0
+    typed: int = 0
+    """The user's messages that the real agent had, counted at each call."""
+    kept_typed: int = 0
+
+    def __add__(self, other: "Score") -> "Score":
+        return Score(*map(add, astuple(self), astuple(other)))
 
 
-class Conversation:
-    """A history in any format that `fit` takes. Raises `InvalidRequest`."""
-
-    def __init__(self, messages: Sequence[Any], settings: Settings, cache: Cache) -> None:
-        given = Messages(given_messages(messages), settings, cache)
-        self._whole = History(given.prepared, range(1, len(given.keys) + 1))[:]
-        self._blocks = BlockReader(settings.format, settings.model, settings.tokenizer)
-        self._words: dict[bytes, frozenset[str]] = {}
-        self._calls = [*self._model_calls()]
-
-    def __len__(self) -> int:
-        """The number of its model calls."""
-        return len(self._calls)
-
-    def replay(self, name: str, settings: Settings, price: Price, score: Score) -> Iterator[None]:
-        """Add the windows of a method to its score, and yield after each. A `name` that no baseline
-        has stands for the policy of the `settings`."""
-        budget, method = self._method(name, settings)
-        provider = marking_provider(settings.format, model := plain_name(settings.model))
-        cache, perfect = PromptCache(provider, model), PromptCache("", model)
-        known: Settled | None = None
-        for call in self._calls:
-            window = method(call.history)
-            request, known = write_request(Checkpoint(items=tuple(window)), settings, known)
-            blocks = self._blocks.read(request.body, settings.preamble.sizes.tools)
-            used, faults = cache.serve(blocks), call.faults(window, budget)
-            score.calls += 1
-            score.bill += price(used)
-            score.perfect_bill += price(perfect.serve(blocks))
-            score.uncached_bill += price(Input(used.total))
-            score.tokens += used.total
-            score.cached_tokens += used.read
-            score.faulty += bool(faults)
-            score.faults.update(faults)
-            score.with_task += call.task <= _seqs(window)
-            score.identifiers += len(call.needed)
-            score.kept_identifiers += len(call.needed) - len(self._missing(call.needed, window))
-            yield
-
-    def _method(self, name: str, settings: Settings) -> tuple[int | None, methods.Method]:
-        """With the tokens that its messages may have."""
-
-        def count(parts: list[dict[str, Any]]) -> int:
-            counts = tokens.count_parts(settings.tokenizer, parts, settings.model)
-            return MESSAGE_OVERHEAD_TOKENS + sum(counts)
-
-        budget = settings.plan.budget
-        if name == methods.FULL:
-            return None, _visible
-        if baseline := methods.baselines(budget, count).get(name):
-            return budget, _of_visible(baseline)
-        return budget, methods.ours(settings.plan)
-
-    def _model_calls(self) -> Iterator["_Call"]:
-        seen: set[str] = set()
-        callers: dict[str, int] = {}
-        pairs: list[tuple[int, int]] = []
-        task = request = 0
-        outputs = {item.seq for item in self._whole if item.is_question() and _is_output(item)}
-        has_commands = bool(outputs)
-        for at, item in enumerate(self._whole):
-            parts = _parts(item) if not item.is_blank() else []
-            if item.role == "assistant" and at and self._whole[at - 1].role != "assistant":
-                calls = [part for part in parts if part_kind(part) in (CALL, CALL_AND_RESULT)]
-                code = [part.get("text", "").split("```")[1::2] for part in parts if has_commands]
-                used = _words([code, *(part.get("input") for part in calls)])
-                needed = frozenset(filter(_IDENTIFIER.search, used & seen))
-                yield _Call(self._whole[:at], pairs[:], {task, request} - {0}, needed)
-            if parts and item.is_question() and item.seq not in outputs:
-                request, said = item.seq, " ".join(_strings(_contents(parts))).split()
-                task = request if len(said) > FOLLOW_UP_WORDS_MAX or not task else task
-            for _, part in item.active_parts():
-                if part.kind == CALL:
-                    callers[part.call_id] = item.seq
-                elif part.kind == RESULT and part.call_id in callers:
-                    pairs.append((callers[part.call_id], item.seq))
-            if parts and item.role not in SYSTEM_ROLES:
-                seen |= self._words_of(item)
-
-    def _missing(self, needed: frozenset[str], window: Sequence[Item]) -> frozenset[str]:
-        for item in reversed(window):
-            if needed:
-                needed -= self._words_of(item)
-        return needed
-
-    def _words_of(self, item: Item) -> frozenset[str]:
-        if item.body not in self._words:
-            self._words[item.body] = _words(_contents(_parts(item)))
-        return self._words[item.body]
+def replay(recording: Recording, name: str, settings: Settings, prices: Prices) -> Score:
+    """The score of a method. A `name` that is not in `methods` stands for the policy of the
+    `settings`."""
+    run = _Run(recording, settings, prices)
+    return run.as_it_ran() if name == methods.AS_IT_RAN else run.under(name)
 
 
-@dataclass(frozen=True, slots=True)
-class _Call:
-    """What a model's answer has followed, and what it needs of that."""
+class _Run:
+    """One replay. It has a history of its own, because each method reads other things again."""
 
-    history: Sequence[Item]
-    pairs: Sequence[tuple[int, int]]
-    """The seqs of each call and its result."""
-    task: set[int]
-    """The seqs of the user's newest request, and of the one that it follows up."""
-    needed: frozenset[str]
+    def __init__(self, recording: Recording, settings: Settings, prices: Prices) -> None:
+        self._recording, self._settings, self._prices = recording, settings, prices
+        self._provider = marking_provider(settings.format, model := plain_name(settings.model))
+        self._cache = PromptCache(self._provider, model, recording.prompt_tokens)
+        self._view = View(recording.contents, settings.preamble.sizes.tokens)
+        self._score, self._now_ms = Score(), 0
+        self._prepared = recording.prepared(settings)[:]
+        longest = len(self._prepared) + 2 * len(recording.calls)
+        self._numbered = History(self._prepared.__getitem__, range(1, longest + 1))
+        self._history: list[Item] = []
+        self._calls: set[str] = set()
+        self._answered: set[str] = set()
+        """Both are ids of the calls in the history."""
 
-    def faults(self, window: Sequence[Item], budget: int | None) -> list[str]:
-        seqs, first = _seqs(window), self.history[0]
-        has_said = any(item.role not in SYSTEM_ROLES for item in self.history[-1:])
-        found = {
-            OVER_BUDGET: budget is not None and methods.size(window) > budget,
-            SPLIT: any((call in seqs) != (result in seqs) for call, result in self.pairs),
-            EMPTY: has_said and all(item.role in SYSTEM_ROLES for item in window),
-            NO_SYSTEM: first.in_prefix_itself and first.seq not in seqs,
+    def as_it_ran(self) -> Score:
+        recording, position = self._recording, 0
+        for call in recording.calls:
+            self._now_ms = call.at_ms
+            for compacted in recording.compactions:
+                if position < compacted <= call.position:
+                    self._send(recording.real_window(compacted, before=True), SUMMARY_TOKENS_MAX)
+            position = call.position
+            self._send(recording.real_window(position))
+            self._count_losses(call)
+        return self._score
+
+    def under(self, name: str) -> Score:
+        method, score = self._method(name), self._score
+        for call in self._recording.calls:
+            self._now_ms = call.at_ms
+            self._grow(call.position + 2 * score.reads)
+            window = method(self._history)
+            self._view = self._view.moved_to(window)
+            if missing := self._count_losses(call):
+                self._send(window, READ_CALL_TOKENS)
+                self._read_again(missing, call)
+                window = method(self._history)
+            self._send(window)
+            self._count_faults()
+        return score
+
+    def _method(self, name: str) -> methods.Method:
+        budget, is_typed = self._settings.plan.budget, self._recording.contents.is_typed
+        match name:
+            case methods.NEWEST_HALF:
+                return methods.newest_half(budget, is_typed)
+            case methods.CLEARING:
+                return methods.clearing(budget)
+            case methods.SUMMARIES:
+                return methods.summaries(budget, is_typed, self._summarize)
+        return methods.ours(self._settings.plan)
+
+    def _grow(self, length: int) -> None:
+        for item in self._numbered[len(self._history) : length]:
+            self._history.append(item)
+            if not item.is_plain and not item.is_blank():
+                content = self._recording.contents.of(item)
+                self._calls |= content.calls
+                self._answered |= content.results & self._calls
+
+    def _send(self, window: Sequence[Item], output_tokens: int = 0) -> None:
+        """Bill one request."""
+        view = self._view = self._view.moved_to(window)
+        used = self._cache.serve_marked(view.prefixes, view.marks(self._provider), self._now_ms)
+        self._score.bill += self._prices.of(used, output_tokens)
+        self._score.tokens += used.total
+        self._score.cached_tokens += used.read
+
+    def _count_losses(self, call: Call) -> list[str]:
+        """Returns the missing texts that can be read again."""
+        score, view, (edits, names, todos) = self._score, self._view, call.needs
+        missing = [text for text in call.sources if not view.find(text)]
+        lost = set(missing)
+        score.calls += 1
+        score.edits += len(edits)
+        score.lost_edits += sum(not lost.isdisjoint(lines) for lines in edits)
+        score.todos += len(todos)
+        score.lost_todos += len(lost.intersection(todos))
+        score.typed += call.typed.bit_count()
+        score.kept_typed += (call.typed & view.typed).bit_count()
+        return [text for text in missing if text in names or text not in todos]
+
+    def _count_faults(self) -> None:
+        view = self._view
+        is_over = view.tokens > self._settings.plan.budget
+        is_split = not self._answered.isdisjoint(view.calls ^ view.results)
+        self._score.over_budget += is_over
+        self._score.split += is_split
+        self._score.faulty += is_over or is_split
+
+    def _read_again(self, missing: Sequence[str], call: Call) -> None:
+        """Add a call and its result to the history: the passages around the missing texts."""
+        settings, id = self._settings, f"read_again_{call.position}"
+        tokens_max = min(READ_TOKENS_MAX, settings.plan.budget // 8)
+        text = _passages(missing, call.sources, 4 * tokens_max)
+        while (count := tokens.count_text(settings.tokenizer, text)) > tokens_max:
+            text = _passages(missing, call.sources, len(text) * tokens_max // count * 19 // 20)
+        path = next(iter(call.needs.names), "")
+        asking, result = call_and_result(id, "read", {"path": path}, text)
+        time = {"inserted_at": timestamp(call.at_ms)} if call.at_ms else {}
+        messages: list[dict[str, Any]] = [
+            {"role": "assistant", "parts": [asking], **time},
+            {"role": "tool", "parts": [result], **time},
+        ]
+        end = len(self._history)
+        self._prepared[end:end] = self._recording.prepare(messages, settings)
+        self._grow(end + 2)
+        self._score.reads += 1
+
+    def _summarize(self, window: Sequence[Item]) -> Item:
+        """Bill the writing of a summary. As no model runs, its text is only the newest names that
+        calls have used, but it costs as much as a real one."""
+        size = min(SUMMARY_TOKENS_MAX, self._settings.plan.budget // 8)
+        self._send(window, size)
+        pieces = (piece for item in window for piece in self._recording.contents.of(item).pieces)
+        used = [
+            piece.value if piece.kind == CALL else _summary_text(piece.text) for piece in pieces
+        ]
+        names = [*dict.fromkeys(reversed(names_in(used)))][: size // 20]
+        text = " ".join([_SUMMARY, f"({len(self._history)} messages)", *reversed(names)])
+        message = {
+            "role": "user",
+            "content": text,
+            "token_count": size,
+            "metadata": {"typed": False},
         }
-        return [name for name, is_found in found.items() if is_found]
+        prepared = self._recording.prepare([message], self._settings)
+        return History(prepared.__getitem__, [len(self._history)])[0]
 
 
-def _visible(history: Sequence[Item]) -> Sequence[Item]:
-    return [item for item in history if not item.is_blank()]
+_SUMMARY = "Summary of the conversation so far"
 
 
-def _of_visible(method: methods.Method) -> methods.Method:
-    return lambda history: method(_visible(history))
+def _summary_text(text: str) -> str:
+    return text if text.startswith(_SUMMARY) else ""
 
 
-def _is_output(item: Item) -> bool:
-    return any(map(_OUTPUT.match, islice(_strings(_contents(_parts(item))), 1)))
-
-
-def _seqs(window: Sequence[Item]) -> set[int]:
-    return {item.seq for item in window if type(item) is MessageItem}
-
-
-def _parts(item: Item) -> list[dict[str, Any]]:
-    parts: list[dict[str, Any]] = msgspec.json.decode(item.body)["parts"]
-    return parts
-
-
-def _contents(parts: Sequence[dict[str, Any]]) -> list[Any]:
-    return [part.get(name) for part in parts for name in ("text", "input", "output", "content")]
-
-
-def _words(value: Any) -> frozenset[str]:
-    return frozenset(word for text in _strings(value) for word in _WORD.findall(text))
-
-
-def _strings(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, list | dict):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _strings(each)
+def _passages(missing: Sequence[str], sources: dict[str, Content], chars_max: int) -> str:
+    """Equal shares of the messages that had the missing texts, each around the first such text. The
+    texts that these passages lack come first."""
+    firsts = {sources[text].text: text for text in reversed(missing)}
+    share = chars_max // len(firsts)
+    starts = {source: max(0, source.find(text) - share // 4) for source, text in firsts.items()}
+    passages = "\n".join(source[start : start + share] for source, start in starts.items())
+    return "\n".join([*(text for text in missing if text not in passages), passages])[:chars_max]
