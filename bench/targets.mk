@@ -26,6 +26,9 @@ bench-tokens: setup ## Compare token counts with the original tokenizers (1 min)
 bench-agents: setup ## Replay coding runs under the policy agent (2 min), sessions with many tasks (ARGS=tasks), or tool calls (ARGS=identifiers); --help names the DATA
 	$(BIN)/python bench/windows/$(call part,coding_runs,tasks identifiers)
 
+bench-logs: setup ## Replay all long logs of real coding agents in a clone of entireio/cli, obsessiondb/chkit or entireio/entire-graph (DATA=CLONE)
+	$(BIN)/python bench/windows/agent_logs.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+
 bench-recall: setup ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, recall across chats, profiles or search (ARGS=notes, across, profiles or queries); --help names the DATA
 	$(BIN)/python bench/recall/$(call part,recall,notes across profiles queries)
 

@@ -71,7 +71,14 @@ def test_make_kube_gets_as_far_as_the_start_of_kubernetes(clone: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.install
 def test_make_demo_compares_the_windows(clone: Path) -> None:
-    assert "trim_messages" in make(clone, "demo", SAMPLE, "ARGS=--budget 1200")
+    assert "keep the newest half" in make(clone, "demo", SAMPLE, "ARGS=--budget 1200")
+
+
+@pytest.mark.slow
+@pytest.mark.install
+def test_make_demo_says_that_its_sample_is_made_up_if_the_download_fails(clone: Path) -> None:
+    make(clone, "demo", SAMPLE, "ARGS=--budget 1200")  # Installing needs the network.
+    assert "THIS SAMPLE IS MADE UP" in make(clone, "demo", "https_proxy=http://127.0.0.1:1")
 
 
 @pytest.mark.slow
