@@ -35,13 +35,13 @@ def marked(request: Json) -> list[int]:
 
 @pytest.mark.parametrize("format", FOR_CLAUDE)
 def test_claude_gets_marks_behind_the_prompt_before_a_block_and_at_the_end(format: str) -> None:
-    end = 5 if format == "bedrock" else 6  # It joins the block and the question.
-    assert marked(body(CHAT, format, CLAUDE, instructions="Be brief.")) == [0, 4, end]
+    last = [5] if format == "bedrock" else [5, 6]  # It joins the block and the question.
+    assert marked(body(CHAT, format, CLAUDE, instructions="Be brief.")) == [0, 4, *last]
 
 
 @pytest.mark.parametrize("format", FOR_GPT)
 def test_gpt_marks_the_end_itself_and_takes_no_mark_on_an_answer(format: str) -> None:
-    assert marked(body(CHAT, format, GPT, instructions="Be brief.")) == [0, 3]
+    assert marked(body(CHAT, format, GPT, instructions="Be brief.")) == [0, 3, 5]
 
 
 @pytest.mark.parametrize(
@@ -58,8 +58,8 @@ def test_other_models_get_none(format: str, model: str | None) -> None:
 
 def test_nova_gets_no_cache_point_beside_a_tool() -> None:
     messages = [text("user"), call("a"), result("a")]
-    assert marked(body(messages, "bedrock", NOVA, instructions="Be brief.")) == [0]
-    assert marked(body(messages, "bedrock", CLAUDE, instructions="Be brief.")) == [0, 3]
+    assert marked(body(messages, "bedrock", NOVA, instructions="Be brief.")) == [0, 1]
+    assert marked(body(messages, "bedrock", CLAUDE, instructions="Be brief.")) == [0, 2, 3]
 
 
 def test_a_long_first_message_and_the_end_before_a_large_step_get_one() -> None:
@@ -88,7 +88,7 @@ def test_w4_marks_change_a_window_only_at_its_end(model: str) -> None:
     messages = follow(caller, lambda n: [text("assistant"), *[BLOCK] * (n == 4), text("user")], 12)
     for end in range(1, len(messages) + 1):
         now = body(messages[:end], "openai", model, instructions="Be brief.")["messages"]
-        assert now[: len(before) - 2] == before[:-2] or not before
+        assert now[: len(before[:-3])] == before[:-3]
         before = now
     assert caller.beginnings == 1 and caller.position > len(messages) - 5
 

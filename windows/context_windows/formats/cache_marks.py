@@ -6,7 +6,8 @@ position. So a window has a mark behind each of these:
 1. the system prompt, which all chats share;
 2. a long first message, which a policy may keep through each compaction;
 3. the message before the first recalled block, since blocks leave soon;
-4. the end, and the end of the last request if the provider would not look so far back.
+4. the end, and the end of the last request if the provider would not look so far back;
+5. the message before the newest input, since apps put text into a question and take it out later.
 
 The app's own marks stay. If its messages have one, only the end is added. Invariant: the first
 three never move while the window grows, and the others are in its last three messages (W4).
@@ -181,6 +182,10 @@ def with_marks(
         newest = sum(len(_blocks(each)) for each in elements[-2:])
         if newest >= LOOKBACK_BLOCKS and len(marked) >= 3 and not has_apps:
             mark(len(marked) - 3, 0)
+    if roles[-1:] == [USER] and not has_apps:
+        for at in reversed(range(len(marked))[-3:-1]):
+            if count_marks(marked[at]) or mark(at, 0):
+                break
     return marked, after
 
 

@@ -128,6 +128,9 @@ class View:
             if len(turns) >= 3 and turns[-1].end - turns[-3].end >= LOOKBACK_BLOCKS:
                 marked.append(turns[-3])
             marked += turns[-1:]
+        if turns and turns[-1].speaker == "user":
+            before = (each for each in turns[-3:-1] if provider != OPENAI or each.speaker == "user")
+            marked += [*before][-1:]
         return sorted({each.end - 1 for each in marked})
 
     def _add(self, item: Item) -> None:
