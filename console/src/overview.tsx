@@ -1,4 +1,4 @@
-/** What the models have billed, what windows have saved, and the chats that need attention. */
+/** What the models have billed, what windows have left out, and the chats that need attention. */
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -93,12 +93,12 @@ export function Overview() {
 }
 
 function Totals({ summaries, total }: UsageResponse) {
-  const { cache_read_tokens: cached, input_tokens: input, left_out_tokens: saved } = total;
+  const { cache_read_tokens: cached, input_tokens: input, left_out_tokens: left } = total;
   const summarized = summaries.input_tokens + summaries.output_tokens;
   const figures = [
     ["Input tokens", short(input), `in ${count(total.calls, "call")}`],
     ["From the cache", percent(cached, input), `${short(cached)} tokens`],
-    ["Saved by windows", percent(saved, input + saved), `${short(saved)} tokens left out`],
+    ["Left out", percent(left, input + left), `${short(left)} tokens; a cache makes most cheap`],
     ["Output tokens", short(total.output_tokens), `${short(total.reasoning_tokens)} of reasoning`],
   ];
   if (summarized) {
