@@ -43,7 +43,7 @@ nav:
       - Policies: using/policies.md
       - A whole chat product: using/chat.md
       - Search and memory: using/memory.md
-      - Agents: using/agents.md
+      - The default window: using/agents.md
       - Python client: clients/python.md
       - TypeScript client: clients/typescript.md
       - Frameworks: clients/frameworks.md

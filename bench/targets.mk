@@ -23,8 +23,8 @@ bench-library: setup ## Compare the CPU time of `fit` with LangChain's trimmer (
 bench-tokens: setup ## Compare token counts with the original tokenizers (1 min) or with Claude's bills (ARGS=sessions), or time the node's counters on hostile text (ARGS=tables)
 	$(BIN)/python bench/tokens/$(call part,comparison,sessions tables)
 
-bench-agents: setup ## Replay coding runs under the policy agent (2 min), sessions with many tasks (ARGS=tasks), or tool calls (ARGS=identifiers); --help names the DATA
-	$(BIN)/python bench/windows/$(call part,coding_runs,tasks identifiers)
+bench-agents: setup ## Replay coding runs under the default policy (2 min) or tool calls (ARGS=identifiers), or time a step (ARGS=cpu); --help names the DATA
+	$(BIN)/python bench/windows/$(call part,coding_runs,identifiers cpu)
 
 bench-logs: setup ## Replay all long logs of real coding agents in a clone of entireio/cli, obsessiondb/chkit or entireio/entire-graph (DATA=CLONE)
 	$(BIN)/python bench/windows/agent_logs.py $(if $(DATA),--data "$(DATA)") $(ARGS)

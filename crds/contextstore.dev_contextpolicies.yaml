@@ -65,14 +65,14 @@ spec:
                 strategy:
                   description: Strategy that compacts a window, described in docs/using/policies.md.
                   type: string
-                  enum: [last_n, agent, skip_parts, semantic, manual, summarize, webhook]
+                  enum: [auto, agent, last_n, skip_parts, semantic, manual, summarize, webhook]
                 config:
                   description: Settings of the strategy, described in docs/using/policies.md.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     identifiers:
-                      description: Whether windows keep a list of the ids, paths and the like in what has left them. By default only with the strategy agent.
+                      description: Whether windows keep a list of the ids, paths and the like in what has left them. By default only with the strategy auto.
                       type: boolean
                     compress:
                       description: Tool results in windows become minified JSON, or the smaller of that and TOON.

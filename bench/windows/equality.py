@@ -17,11 +17,11 @@ from typing import Any
 from tqdm import tqdm  # type: ignore[import-untyped]
 
 from context_windows import Cache, FitWarning, fit
+from context_windows.exports.files import open_conversations
 from context_windows.formats import FORMATS
 from support.api.compared_windows import MODELS, POLICIES, compared_windows
 from support.formats.datasets import pi_sessions, read_conversations, tau_bench
 from support.nodes.in_process import node_api
-from tasks import read_session
 
 Json = dict[str, Any]
 
@@ -51,6 +51,13 @@ def main() -> None:
         f"{tally['calls']:,} windows equal the node's, {tally['compacted']:,} of them compacted."
         f" {tally['cold']:,} are the same with a warm cache and without one."
     )
+
+
+def read_session(path: Path) -> list[Json]:
+    with open_conversations(str(path)) as file:
+        entry = file.next()
+    assert entry is not None and entry.conversation is not None, entry
+    return entry.conversation.messages
 
 
 async def compare(runs: list[tuple[list[Json], Json, str]], budget: int) -> Counter[str]:

@@ -45,7 +45,7 @@ Message = dict[str, Any]
 
 GOALS = {2_000: 0.85, 4_000: 0.99}
 CODING_GOALS = {8_000: 0.97}
-"""For the policy `agent`, by budget."""
+"""For the policy `auto`, by budget."""
 
 COMMAND = re.compile(r"```bash\n(.*?)```", re.DOTALL)
 PATH_OR_NAME = re.compile(
@@ -55,9 +55,9 @@ PATH_OR_NAME = re.compile(
 POLICIES: tuple[tuple[str, dict[str, Any]], ...] = (
     ("last_n", {}),
     ("last_n", {"identifiers": True}),
-    ("agent", {"identifiers": False}),
-    ("agent", {}),
-    ("agent", {"compress": "toon"}),
+    ("auto", {"identifiers": False}),
+    ("auto", {}),
+    ("auto", {"compress": "toon"}),
 )
 
 ARGUMENT_CHARS_MIN = 3
@@ -105,7 +105,7 @@ def main() -> None:
         cells = [scores[name, budget] for budget in arguments.budgets]
         print(f"{name:32}", *[f"{each.served:9.1%} ({each.cached:5.1%})" for each in cells])
     print_savings(histories, prepared)
-    missed = [at for at in arguments.budgets if scores["agent", at].served < goals.get(at, 0)]
+    missed = [at for at in arguments.budgets if scores["auto", at].served < goals.get(at, 0)]
     if missed:
         sys.exit(f"The policy agent misses its goal at {missed} tokens; the goals are {goals}.")
 

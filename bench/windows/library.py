@@ -30,7 +30,11 @@ Json = dict[str, Any]
 
 MODEL = "gpt-5.2"
 TRIMMER = "trim_messages with tiktoken"
-GOALS = {"fit, first call": 1.0, "fit, next call": 0.1, "fit with agent, next call": 0.1}
+GOALS = {
+    "fit with last_n, first call": 1.0,
+    "fit, next call": 0.1,
+    "fit with last_n, next call": 0.1,
+}
 """The largest share of the trimmer's time, by the name of a row."""
 
 
@@ -114,8 +118,8 @@ def all_ways(messages: list[Json], budget: int) -> dict[str, Callable[[int], obj
         "trim_messages with its rough count": partial(trim, rows, "approximate"),
         "fit, first call": partial(fitted, messages, None),
         "fit, next call": partial(fitted, messages, Cache()),
-        "fit with agent, first call": partial(fitted, messages, None, policy="agent"),
-        "fit with agent, next call": partial(fitted, messages, Cache(), policy="agent"),
+        "fit with last_n, first call": partial(fitted, messages, None, policy="last_n"),
+        "fit with last_n, next call": partial(fitted, messages, Cache(), policy="last_n"),
         "fit, next call with LangChain's objects": partial(fitted, objects, Cache()),
         "fit, next call with instructions of another length": partial(dated, Cache()),
     }

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from context_node.state.apply.machine import Machine
-from context_node.state.shard.commands import AppendMessages, Defaults, PutConfig, Rules
+from context_node.state.shard.commands import AppendMessages, Defaults, PolicySpec, PutConfig, Rules
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.tokens import count_parts
@@ -104,7 +104,12 @@ def prepare(message: dict[str, Any]) -> PreparedMessage:
 def seqs_in_window(prepared_messages: Sequence[PreparedMessage], budget: int) -> set[int]:
     """The seqs in the window after all messages were appended one by one."""
     machine = Machine()
-    machine.apply(1, PutConfig("c", 1, Rules(), Defaults(token_budget=budget)))
+    machine.apply(
+        1,
+        PutConfig(
+            "c", 1, Rules(), Defaults(token_budget=budget), policy=PolicySpec("last_n", b"{}")
+        ),
+    )
     for index, message in enumerate(prepared_messages, 2):
         machine.apply(index, AppendMessages("c", 1, Rules(), (message,)))
     return {item.seq for item in machine.contexts["c"].window.items if type(item) is MessageItem}

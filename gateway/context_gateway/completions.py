@@ -155,9 +155,7 @@ class Completion:
         if self._tenant is not None and answer.finish_reason is None:
             services.recorder.report(self._tenant, bill)
         elif self._tenant is not None:
-            settings = recorded_settings(
-                request.model, request.messages, self._room, self._named, request.tools
-            )
+            settings = recorded_settings(request.model, self._room, self._named)
             chat = Chat(request.messages, [answer.message()], "openai", bill, self._names, settings)
             services.recorder.record(self._tenant, chat)
 

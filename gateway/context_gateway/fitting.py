@@ -13,13 +13,13 @@ from context_gateway.chains.tenants import CHECK_S, Tenant
 from context_gateway.checks import check_files
 from context_gateway.limits import Room
 from context_gateway.protocol.errors import Json, Overflow, invalid
-from context_gateway.protocol.histories import opening_count
 from context_gateway.settings import Settings
 from context_windows import ApiError, Cache, FittedWindow, Unprocessable
 from context_windows.api.settings import UNLIMITED, read_settings
 from context_windows.api.windows import fitted_window
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.options import StrategyConfig
+from context_windows.compaction.strategies import DEFAULT_NAME
 from contextstore import Unavailable
 
 POLICY_S = 5.0
@@ -62,7 +62,7 @@ class Fitter:
         """The window under a `named_policy`. `given` are arguments of `fit`, which override its
         settings. Without a `budget` the window has everything."""
         settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
-        settings["policy"] = chosen_policy(history, named, has_tools=bool(settings["tools"]))
+        settings["policy"] = chosen_policy(named)
         return await self._fit(history, settings)
 
     async def within(self, room: Room, messages: list[Json], model: str) -> tuple[list[Json], int]:
@@ -96,17 +96,13 @@ class Fitter:
         return next((each for each in policies if each["default"]), None)
 
 
-def chosen_policy(history: Sequence[Json], named: Json | None, *, has_tools: bool) -> Json:
-    """The strategy for a history, which keeps its opening. By default it is `agent` if the model
-    has tools."""
-    strategy = "agent" if has_tools else "last_n"
-    config: Json = {**named.get("config", {})} if named else {}
-    if named and named["strategy"] in COMPACTORS:  # The history is not the store's to summarize.
-        config = {name: config[name] for name in config.keys() & StrategyConfig.__struct_fields__}
-    elif named:
-        strategy = named["strategy"]
-    config["keep_first"] = max(config.get("keep_first", 0), opening_count(history))
-    return {"strategy": strategy, "config": {"keep_question": True, **config}}
+def chosen_policy(named: Json | None) -> Json:
+    """The strategy for a history that a request carries."""
+    strategy, config = (named["strategy"], named.get("config", {})) if named else (DEFAULT_NAME, {})
+    if strategy in COMPACTORS:  # The history is not the store's to summarize.
+        options = config.keys() & StrategyConfig.__struct_fields__
+        strategy, config = DEFAULT_NAME, {name: config[name] for name in options}
+    return {"strategy": strategy, "config": config}
 
 
 def budget_within(room: Room, named: Json | None) -> int | None:
@@ -114,13 +110,11 @@ def budget_within(room: Room, named: Json | None) -> int | None:
     return min(filter(None, (room.budget, named and named.get("token_budget"))), default=None)
 
 
-def recorded_settings(
-    model: str, history: Sequence[Json], room: Room, named: Json | None, tools: object
-) -> Json:
+def recorded_settings(model: str, room: Room, named: Json | None) -> Json:
     """For the context of a recorded chat, so that the console shows about the model's window."""
     return {
         "token_budget": min(budget_within(room, named) or BUDGET_MAX, BUDGET_MAX),
-        "policy": chosen_policy(history, named, has_tools=bool(tools)),
+        "policy": chosen_policy(named),
         **({"model": model} if model else {}),
         **({"retention": named["retention"]} if named and "retention" in named else {}),
     }

@@ -20,7 +20,7 @@ from context_gateway.settings import Settings
 
 LAST_WRITES_S = 3.0
 """Time to tell callers that their answers were stopped."""
-STRATEGIES = ("last_n", "agent", "semantic")
+STRATEGIES = ("auto", "agent", "last_n", "semantic")
 """Those that need neither options nor a store."""
 SWITCH_INTERVAL_S = 0.0005
 """Maximum time that a thread holds the interpreter while the event loop waits. A small request
@@ -95,8 +95,7 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 @click.option("--model-family", help="The real name of the model, if requests use an alias.")
 @click.option(
     "--policy",
-    help="A named policy of the store; without a store, a strategy. The default is agent for"
-    " requests with tools.",
+    help="A named policy of the store; without a store, a strategy. The default is auto.",
 )
 @click.option(
     "--truncation",

@@ -25,7 +25,7 @@ from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
-from context_gateway.fitting import BUDGET_MAX, budget_within, chosen_policy, recorded_settings
+from context_gateway.fitting import BUDGET_MAX, budget_within, recorded_settings
 from context_gateway.limits import Caller, Room
 from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
@@ -164,9 +164,6 @@ class Turn:
         }
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
-        if request.conversation and self._tools and self._named is None:
-            # A conversation was created before its tools were known.
-            settings["policy"] = chosen_policy((), None, has_tools=True)
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
@@ -181,8 +178,6 @@ class Turn:
                 "default_metadata": self._request.chat_metadata(),
                 "retention": UNANSWERED_RETENTION,
             }
-            if self._named is None and place.chain is None:
-                first["policy"] = chosen_policy(place.items, None, has_tools=bool(self._tools))
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
             own |= {"instructions": None, "tools": None}  # They must not outlive their response.
             members = own | first | self._settings.policy_member()
@@ -331,9 +326,7 @@ class Turn:
             self._report(bill)
         else:
             answer = [*map(without_logprobs, output.items)]
-            settings = recorded_settings(
-                request.model, request.items, self._room, self._named, self._tools
-            )
+            settings = recorded_settings(request.model, self._room, self._named)
             asked, answer = envelopes_first(request.items), envelopes_first(answer)
             chat = Chat(asked, answer, FORMAT, bill, self._names, settings)
             self._services.recorder.record(self._tenant, chat)

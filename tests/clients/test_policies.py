@@ -26,7 +26,8 @@ from support.machine.missing import skip_outside_ci
 
 CONFIGS: dict[str, type[msgspec.Struct]] = {
     "last_n": strategies.LastNConfig,
-    "agent": strategies.AgentConfig,
+    "auto": strategies.AutoConfig,
+    "agent": strategies.AutoConfig,
     "skip_parts": strategies.SkipPartsConfig,
     "semantic": strategies.SemanticConfig,
     "manual": strategies.ManualConfig,
@@ -64,7 +65,8 @@ def shape(hint: Any) -> Any:
 
 
 def by_strategy(union: Any) -> dict[str, Any]:
-    return {get_args(get_type_hints(each)["strategy"])[0]: each for each in get_args(union)}
+    policies = get_args(union)
+    return {name: each for each in policies for name in get_args(get_type_hints(each)["strategy"])}
 
 
 def find_error(strategy: str, config: dict[str, Any]) -> str:

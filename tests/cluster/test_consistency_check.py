@@ -11,10 +11,11 @@ import pytest
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.api.requests import Append
 from context_node.state.shard import commands
-from context_node.state.shard.commands import NEWEST, Compare
+from context_node.state.shard.commands import NEWEST, Compare, Rules, Tombstone
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import connect
+from context_windows.compaction.strategies import REVISION
 from context_windows.errors import ApiError
 from support.api.service_calls import append, message
 from support.disks.stored_text import change_messages
@@ -90,6 +91,26 @@ def test_a_comparison_with_a_dead_node_compares_the_others(
         found = await until(lambda: cluster_admin(cluster.nodes[0]).compare(1))
         assert found.is_equal
         assert sorted(one.digest is None for one in found.replicas) == [False, False, True]
+        await cluster.stop()
+
+    run(check())
+
+
+@pytest.mark.parametrize(("step", "advice"), [(1, "newer version"), (-1, "older version")])
+def test_w5_an_entry_of_another_revision_of_compaction_is_not_applied(
+    tmp_path: Path, step: int, advice: str
+) -> None:
+    async def check() -> None:
+        cluster = await TestCluster(tmp_path).start(3)
+        leading, rules = await cluster.leader(0), Rules(compaction_revision=REVISION + step)
+        with suppress(ApiError):
+            await leading.engine.replicas[0].propose(Tombstone("c", 1, rules))
+        others = [node.engine.replicas[0] for node in cluster.nodes if node is not leading]
+
+        async def have_stopped() -> bool:
+            return all(advice in str(replica.failure) for replica in others)
+
+        await until(have_stopped)
         await cluster.stop()
 
     run(check())

@@ -16,7 +16,7 @@ from support.disks.stored_shard import StoredShard
 @pytest.fixture
 def shard() -> StoredShard:
     shard = StoredShard()
-    shard.put(token_budget=1_000)
+    shard.put(token_budget=1_000, strategy="last_n")
     return shard
 
 

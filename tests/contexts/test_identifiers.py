@@ -121,8 +121,18 @@ def test_s1_deep_json_in_a_string_is_searched_as_text() -> None:
 
 
 def test_the_search_of_a_part_ends_after_a_bounded_amount_of_text() -> None:
-    pages = [f"A-{number} " + "." * 16_384 for number in range(1000, 1009)]
-    assert [value for _, value in found(result(pages))] == ["A-1000", "A-1001", "A-1002"]
+    pages = [f"A-{number} " + "." * 1_400 for number in range(1000, 1099)]
+    assert [value for _, value in found(result(pages))][-1] == "A-1034"
+
+
+def test_only_the_ends_of_a_long_output_are_searched() -> None:
+    text = f"A-1000 {'ok. ' * 200} A-1001 {'ok. ' * 200} A-1002"
+    assert [value for _, value in found(result(text))] == ["A-1000", "A-1002"]
+
+
+def test_a_name_in_code_is_no_path() -> None:
+    values = found(result("self.t, a.k.a. os.path, is in setup.py and src/a.t"))
+    assert [value for kind, value in values if kind == "path"] == ["setup.py", "src/a.t"]
 
 
 def test_the_list_stands_behind_the_task_and_has_only_what_has_left() -> None:
@@ -151,7 +161,7 @@ def test_what_the_user_said_outlasts_what_tools_returned() -> None:
 
 def test_the_middle_of_a_shortened_result_is_listed() -> None:
     chat = run()
-    log = "ok. " * 800 + "See /var/log/a.log\n" + "ok. " * 800
+    log = ["ok. " * 800, "See /var/log/a.log", "ok. " * 800]
     window = take_steps(chat, range(1), log=log).window()
     assert "/var/log/a.log" in listed(window) and window["messages"][-1]["shortened"]
 

@@ -20,6 +20,12 @@ def steps(count: int, tokens: int = 120) -> list[Json]:
     return [calls("a"), returns("a", words(tokens))] * count
 
 
+def said(chat: Chat, budget: int | None = None) -> str:
+    """The window without its list, whose quotes are marked as past."""
+    messages = checked(chat, budget)["messages"]
+    return str([message["parts"] for message in messages if message["seq"]])
+
+
 def shown(chat: Chat, budget: int | None = None) -> str:
     return str([message["parts"] for message in checked(chat, budget)["messages"]])
 
@@ -52,12 +58,12 @@ FOLLOW_UPS = {
 @pytest.mark.sampled
 @pytest.mark.parametrize("kind", FOLLOW_UPS)
 def test_the_present_task_stays_and_an_old_one_only_with_its_answer(kind: str) -> None:
-    chat = chat_of(2_000, *TWO_TASKS, *FOLLOW_UPS[kind], *steps(15), strategy="agent")
-    texts = [shown(chat), shown(chat, budget=1_500)]
+    chat = chat_of(2_000, *TWO_TASKS, *FOLLOW_UPS[kind], *steps(15), strategy="auto")
+    texts = [(shown(chat, budget), said(chat, budget)) for budget in (None, 1_500)]
     chat.rebuild()
-    for text in (*texts, shown(chat)):
+    for text, turns in (*texts, (shown(chat), said(chat))):
         assert "Now fix the parser." in text
-        assert ("Drop the test database." in text) <= ("It is dropped." in text)
+        assert ("Drop the test database." in turns) <= ("It is dropped." in turns)
 
 
 ASKED = [user("Drop the test database."), *steps(1), assistant("Shall I really?")]
@@ -75,14 +81,14 @@ FOLLOWED_UP = {
 
 
 @pytest.mark.parametrize("kind", FOLLOWED_UP)
-def test_an_old_request_stays_only_with_the_answer_to_its_last_follow_up(kind: str) -> None:
-    chat = chat_of(2_000, *ASKED, *FOLLOWED_UP[kind], user("yes"), *steps(15), strategy="agent")
-    assert "Drop the test database." in shown(chat) and "It is dropped." in shown(chat)
+def test_an_old_request_is_only_quoted_whatever_followed_it(kind: str) -> None:
+    chat = chat_of(2_000, *ASKED, *FOLLOWED_UP[kind], user("yes"), *steps(15), strategy="auto")
+    assert "Drop the test database." in shown(chat) and "Drop the test database." not in said(chat)
 
 
 def test_old_requests_leave_with_their_answers() -> None:
     tasks = [(user(f"Task {at}."), *steps(1), assistant(f"Done {at}.")) for at in range(30)]
-    text = shown(chat_of(1_000, *[each for task in tasks for each in task], strategy="agent"))
+    text = said(chat_of(1_000, *[each for task in tasks for each in task], strategy="auto"))
     assert "Task 0." not in text
     assert all(f"Done {at}." in text for at in range(30) if f"Task {at}." in text)
 
@@ -90,16 +96,14 @@ def test_old_requests_leave_with_their_answers() -> None:
 def test_a_long_task_stays_whole_and_its_long_answer_is_cut() -> None:
     task = says("user", 700)
     run = [task, *steps(1), says("assistant", 900), user("Go on."), *steps(10)]
-    messages = checked(chat_of(2_000, *run, strategy="agent"))["messages"]
+    messages = checked(chat_of(2_000, *run, strategy="auto"))["messages"]
     assert messages[0]["parts"][0]["text"] == task["content"]
     assert messages[1]["seq"] == 4 and messages[1]["shortened"]
 
 
-def test_without_tools_the_first_request_keeps_its_answer_but_not_a_command() -> None:
-    talk = [says("user", 300), assistant("```sh\nls\n```")] * 8
-    for reply, stays in (("It is dropped.", True), ("```sh\ndropdb test\n```", False)):
-        chat = chat_of(1_000, user("Drop it."), assistant(reply), *talk, strategy="agent")
-        assert 1 in chat.seqs() and (2 in chat.seqs()) == stays
+def test_an_agent_whose_outputs_have_no_mark_keeps_its_first_request() -> None:
+    talk = [assistant("```sh\nls\n```"), says("user", 300)] * 8
+    assert 1 in chat_of(2_000, user("Fix the parser. " * 20), *talk, strategy="auto").seqs()
 
 
 def test_a_question_leaves_with_an_answer_that_cannot_stay() -> None:
@@ -116,8 +120,8 @@ EXCLUDED = {"exclude_tools": ["load_skill", "note"]}
 POLICIES: list[tuple[str, dict[str, Any]]] = [
     ("last_n", {"clear_tool_results": EXCLUDED}),
     ("last_n", {"clear_tool_results": EXCLUDED, "limit": 6}),
-    ("agent", EXCLUDED),
-    ("agent", {**EXCLUDED, "clear_tool_results": {"keep_last": 0}}),
+    ("auto", EXCLUDED),
+    ("auto", {**EXCLUDED, "clear_tool_results": {"keep_last": 0}}),
     ("webhook", {"clear_tool_results": EXCLUDED, "url": "https://example.com"}),
 ]
 
@@ -145,4 +149,4 @@ def test_a_loaded_skill_stays_whole_in_a_message_with_many_steps() -> None:
     message = ui_steps(f"pdf: {words(500)}", *[words(300)] * 30)
     message["parts"][0]["type"] = "tool-load_skill"
     run = [user("Begin."), message, user("More."), *steps(15)]
-    assert f"pdf: {words(500)}" in shown(chat_of(2_000, *run, strategy="agent", **EXCLUDED))
+    assert f"pdf: {words(500)}" in shown(chat_of(2_000, *run, strategy="auto", **EXCLUDED))

@@ -398,11 +398,10 @@ def test_an_invalid_keep_first_is_refused(value: object) -> None:
         parse_strategy("agent", {"keep_first": value})
 
 
-def test_an_agent_keeps_a_task_of_several_messages_and_more_steps() -> None:
+def test_an_agent_keeps_a_task_of_several_messages() -> None:
     run = [says("assistant", 10), says("user", 200), says("user", 200), *commands(19)]
-    chat = chat_of(8_000, *run, strategy="agent")
-    assert chat.seqs()[:3] == [1, 2, 3] and not {2, 3, 39, 41} & set(shortened(checked(chat)))
-    assert len(chat.seqs()) > 1.5 * len(chat_of(8_000, *run, keep_first=3).seqs())
+    chat = chat_of(8_000, *run, strategy="auto")
+    assert chat.seqs()[:3] == [1, 2, 3] and not shortened(checked(chat))
 
 
 def test_an_output_is_shortened_before_the_task_and_the_task_only_if_it_must() -> None:

@@ -248,7 +248,7 @@ class TestRatios:
     def test_a_window_never_has_more_items_than_the_setting_allows(
         self, shard: StoredShard
     ) -> None:
-        shard.put()
+        shard.put(strategy="last_n")
         for _ in range(15):
             shard.append(user(5), rules=Rules(window_items_max=14))
         assert shard.seqs() == list(range(6, 16))

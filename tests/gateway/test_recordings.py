@@ -7,7 +7,6 @@ from uuid import uuid4
 
 import pytest
 
-from context_gateway.protocol.histories import opening_count
 from context_gateway.protocol.recognition import essence
 from contextstore import Store
 from support.gateway.gateways import Gateway, recordings, running_gateway, user
@@ -311,13 +310,6 @@ def test_the_operator_may_record_responses_with_store_false(
             history += gateway.ask(history, store=False, **app.body)["output"]
         wait_until(lambda: recordings(gateway, "ok") == 2, "the recordings")
     assert app.chats() == [["One", "Re: One", "Two", "Re: Two", "Three", "Re: Three"]]
-
-
-def test_the_opening_ends_with_the_first_question_or_with_acknowledged_context():
-    system, answer = {"role": "system", "content": "Work."}, {"role": "assistant", "content": "Ok."}
-    assert opening_count([system, user("Hi"), answer, user("More")]) == 1
-    assert opening_count([system, system, user("AGENTS.md"), user("Task"), answer]) == 2
-    assert opening_count([user("Example"), answer, user("file " * 99), answer, user("Task")]) == 4
 
 
 def test_an_answer_is_the_same_without_its_thoughts():

@@ -92,7 +92,9 @@ async def test_a_call_saves_what_it_lacks_of_the_visible_history(
     tmp_path: Path, budget: int, cleared: int, billed: int, saved: int
 ) -> None:
     async with node_api(tmp_path) as api:
-        await api.call("PUT", "/v1/contexts/c", {"token_budget": budget})
+        await api.call(
+            "PUT", "/v1/contexts/c", {"token_budget": budget, "policy": {"strategy": "last_n"}}
+        )
         long = [text("Long.", token_count=100)] * 10
         await api.call("POST", "/v1/contexts/c/messages", {"messages": long})
         await api.call("PUT", "/v1/contexts/c/cleared", {"through": cleared})

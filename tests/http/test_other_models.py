@@ -103,7 +103,7 @@ async def test_a_read_for_a_smaller_model_is_fitted_by_that_models_counts(
     """The window has 5,000 tokens for GPT-4o, and twice as many for GPT-4, which takes 6,144."""
     text = "Καλημέρα, πόσο κοστίζει η αλλαγή και των δύο εισιτηρίων; " * 4
     async with node_api(tmp_path) as api:
-        await configured(api, model="gpt-4o")
+        await configured(api, model="gpt-4o", policy={"strategy": "last_n"})
         await append(api, chat(28, text))
         whole = await window(api, query)
         assert whole["used_tokens"] < 6_144

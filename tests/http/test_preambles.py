@@ -69,7 +69,7 @@ async def test_w1_they_take_their_room_at_once_and_the_oldest_messages_leave(
     tmp_path: Path,
 ) -> None:
     async with node_api(tmp_path) as api:
-        await put(api, token_budget=1_000)
+        await put(api, token_budget=1_000, policy={"strategy": "last_n"})
         await appended(api, "c", 100)
         context = await put(api, instructions="word " * 400, tools=TOOLS)
         now = await window(api)
@@ -239,7 +239,7 @@ async def test_s2_all_policies_together_have_a_limit(
 async def test_deferred_tools_count_in_the_formats_that_send_them_whole(tmp_path: Path) -> None:
     deferred = [{**TOOLS[0], "name": f"t{number}", "defer_loading": True} for number in range(100)]
     async with node_api(tmp_path) as api:
-        await put(api, token_budget=8_000, tools=[*TOOLS, *deferred])
+        await put(api, policy={"strategy": "last_n"}, token_budget=8_000, tools=[*TOOLS, *deferred])
         chat = [{"role": role, "content": "word " * 350} for role in ("user", "assistant") * 9]
         await api.call("POST", f"{PATH}/messages", {"messages": chat})
 
@@ -264,7 +264,7 @@ FUNCTION = {"type": "function", "name": "track", "parameters": ORDER}
 
 async def thirty_turns_after(api: Api, *changes: Any) -> None:
     """Append turns with a change of tools each, and then more than the budget holds."""
-    await put(api, token_budget=2_000)
+    await put(api, token_budget=2_000, policy={"strategy": "last_n"})
     asked, answer = ({"role": role, "content": "word " * 50} for role in ("user", "assistant"))
     chat = [each for change in changes for each in (asked, change, answer)]
     await api.call("POST", f"{PATH}/messages", {"messages": [*chat, *[asked, answer] * 30, asked]})

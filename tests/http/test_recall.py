@@ -139,7 +139,7 @@ async def test_a_named_policy_recalls_and_shows_its_settings() -> None:
         for wrong in ({"ref": "p", "recall": {}}, {"recall": {"when": "often"}}):
             assert (await api.call("PUT", CHAT, {"policy": wrong})).status == 400
         inline = (await api.call("PUT", CHAT, {"policy": {"recall": {}}})).json["policy"]
-        assert (inline["strategy"], inline["recall"]["when"]) == ("last_n", "auto")
+        assert (inline["strategy"], inline["recall"]["when"]) == ("auto", "auto")
 
 
 async def test_s5_a_key_without_read_does_not_learn_what_matches() -> None:

@@ -15,7 +15,8 @@ from support.nodes.in_process import Served, served
 
 LARGE = {"model": "gpt-5.2", "token_budget": 3_000}
 SMALL = {"model": "gpt-4", "token_budget": 500}
-AGENT = {"policy": {"strategy": "agent"}}
+PLAIN = {"policy": {"strategy": "last_n"}}
+"""It has no list, whose identifiers get upper bounds after a change of the tokenizer or policy."""
 
 
 def turn(number: int) -> list[dict[str, Any]]:
@@ -52,15 +53,15 @@ async def replace(one: Served, first: int, last: int, text: str, name: str = "c"
 @pytest.mark.parametrize(
     ("usual", "other"),
     [
-        (LARGE, SMALL),
-        (SMALL, LARGE),
+        (LARGE | PLAIN, SMALL | PLAIN),
+        (SMALL | PLAIN, LARGE | PLAIN),
         (LARGE, {"token_budget": 600}),
         (LARGE, {"instructions": "Be brief. " * 800}),
-        (LARGE, {"policy": {"strategy": "last_n", "config": {"limit": 4}}}),
-        (LARGE, {"policy": {"strategy": "skip_parts", "config": {"kinds": ["tool"]}}}),
-        (LARGE | AGENT, {"token_budget": 600}),
+        (LARGE | PLAIN, {"policy": {"strategy": "last_n", "config": {"limit": 4}}}),
+        (LARGE | PLAIN, {"policy": {"strategy": "skip_parts", "config": {"kinds": ["tool"]}}}),
+        (LARGE | PLAIN, {"token_budget": 600} | PLAIN),
     ],
-    ids=["smaller", "larger", "budget", "instructions", "limit", "skip_parts", "agent"],
+    ids=["smaller", "larger", "budget", "instructions", "limit", "skip_parts", "last_n"],
 )
 async def test_w12_after_other_settings_a_model_has_the_window_that_it_would_have_had(
     tmp_path: Path, usual: Any, other: Any, before: int, during: int
@@ -101,7 +102,7 @@ async def test_w12_what_was_hidden_cleared_or_replaced_by_hand_stays_so(tmp_path
             await window(one, settings, name)
             await one.ask("PUT", f"/contexts/{name}/cleared", {"through": 4})
             await one.ask("PUT", f"/contexts/{name}/messages/14/hidden")
-            await replace(one, 29, 30, "Late summary." + " More." * 120, name)
+            await replace(one, 29, 30, "Late summary." + " More." * 60, name)
             await talk(one, name, range(12, 24), settings)
         assert "Late summary" not in str((await window(one, SMALL))["messages"])
 
@@ -194,7 +195,7 @@ async def test_w12_a_wider_named_policy_warns_until_the_next_append_refills(tmp_
 
 async def test_w12_what_a_call_omits_is_the_contexts_own(tmp_path: Path) -> None:
     tools = [{"type": "function", "function": {"name": "f", "parameters": {}}}]
-    title = {**SMALL, **AGENT, "instructions": "Write a title.", "tools": tools, "retention": "9d"}
+    title = {**SMALL, **PLAIN, "instructions": "Write a title.", "tools": tools, "retention": "9d"}
     async with served(tmp_path) as one:
         await talk(one, "c", range(1), {"model": "gpt-5.2", "instructions": "Be kind."})
         assert (await window(one, title))["messages"][0]["content"] == "Write a title."
@@ -206,7 +207,7 @@ async def test_w12_what_a_call_omits_is_the_contexts_own(tmp_path: Path) -> None
             assert own["messages"][0]["content"] == "Be kind." and "tools" not in own
             assert (own["model"], own["token_budget"]) == ("gpt-5.2", 204_000)
             context = await one.ask("GET", f"/contexts/{name}")
-            assert (context["policy"]["strategy"], context["trigger_ratio"]) == ("last_n", 0.9)
+            assert (context["policy"]["strategy"], context["trigger_ratio"]) == ("auto", 0.9)
             assert context["retention"] == "9d"
 
 

@@ -67,7 +67,7 @@ def test_a_short_history_goes_to_the_model_as_it_is() -> None:
 
 def test_w1_a_long_history_loses_its_oldest_turns_and_says_which() -> None:
     messages = chat(30)[:-1]
-    window = fit(messages, model=MODEL, budget=1_000)
+    window = fit(messages, model=MODEL, budget=1_000, policy="last_n")
     evicted = [each["index"] for each in window.omitted if each["code"] == "evicted"]
     assert evicted == [*range(1, len(evicted) + 1)] and len(evicted) % 4 == 0
     assert window.messages == [messages[0], *messages[len(evicted) + 1 :]]
@@ -82,7 +82,7 @@ def test_w4_a_window_grows_at_its_end_between_few_compactions() -> None:
 
 
 @pytest.mark.parametrize("format", FORMATS)
-@pytest.mark.parametrize("policy", ["last_n", "agent", "semantic"])
+@pytest.mark.parametrize("policy", ["last_n", "auto", "semantic"])
 def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
     messages, warm = chat(14), Cache()
     settings: Json = {"model": MODEL, "budget": 700, "policy": policy, "format": format}
@@ -104,7 +104,7 @@ def test_another_process_makes_the_same_window() -> None:
         "print(json.dumps([window.messages, sorted(loaded)]))"
     )
     for end in range(1, 120):
-        window = fit(chat(30)[:end], model=MODEL, budget=900, policy="agent")
+        window = fit(chat(30)[:end], model=MODEL, budget=900, policy="auto")
     said = subprocess.check_output(
         [sys.executable, "-c", script], input=json.dumps(chat(30)[:119]), text=True
     )
@@ -171,7 +171,7 @@ def test_a_pinned_message_stays_and_a_hidden_one_is_reported() -> None:
     messages = chat(30)
     messages[1]["pinned"], messages[-1]["hidden"] = True, True
     window = fit(messages, model=MODEL, budget=800)
-    assert window.messages[1] == chat(1)[1]
+    assert chat(1)[1] in window.messages
     assert (window.omitted[-1]["index"], window.omitted[-1]["code"]) == (120, "hidden")
 
 

@@ -11,6 +11,7 @@ from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS, Proposal
 from context_node.state.api.errors import OutcomeUnknown
 from context_node.state.api.results import CommandResult
 from context_node.state.shard.commands import Rules, Tombstone
+from context_windows.compaction.strategies import REVISION
 
 ELECTION = 10
 OUTLIVE = OUTLIVE_ELECTIONS * ELECTION
@@ -25,7 +26,7 @@ def run(check: Callable[[], Any]) -> None:
 
 
 def proposal(term: int, size: int = 10) -> Proposal:
-    command = Tombstone("c", 1, Rules())
+    command = Tombstone("c", 1, Rules(compaction_revision=REVISION))
     return Proposal(term, command, size, asyncio.get_running_loop().create_future())
 
 

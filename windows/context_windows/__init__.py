@@ -2,7 +2,7 @@
 
     from context_windows import fit
 
-    window = fit(messages, model="gpt-5.2", budget=32_000, policy="agent")
+    window = fit(messages, model="gpt-5.2", budget=32_000)
     answer = openai.chat.completions.create(model="gpt-5.2", **window)
 
 `fit`, `count` and `convert` need no server and no network, and may be called from any thread and

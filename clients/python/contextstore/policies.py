@@ -61,10 +61,13 @@ class StrategyConfig(TypedDict, total=False):
     """Replaces old results of tools with a placeholder before turns leave."""
 
 
-class AgentConfig(StrategyConfig, total=False):
-    """Keeps the present task, and shortens old outputs before it removes steps. `identifiers` is
-    true by default."""
+class AutoConfig(StrategyConfig, total=False):
+    """The default: keeps the user's words, the present task and the plan, and removes old steps
+    whole. `identifiers` is true by default."""
 
+    cache_lifetime_s: int
+    """After a longer pause between two messages, the window is compacted early. The default is 300,
+    and 0 turns that off."""
     exclude_tools: list[str]
     """Names of tools whose results stay, such as one that loads a skill."""
 
@@ -158,9 +161,9 @@ class LastNPolicy(_WithRecall):
     config: NotRequired[LastNConfig]
 
 
-class AgentPolicy(_WithRecall):
-    strategy: Literal["agent"]
-    config: NotRequired[AgentConfig]
+class AutoPolicy(_WithRecall):
+    strategy: Literal["auto", "agent"]
+    config: NotRequired[AutoConfig]
 
 
 class SemanticPolicy(_WithRecall):
@@ -190,7 +193,7 @@ class WebhookPolicy(_WithRecall):
 
 Policy: TypeAlias = (
     LastNPolicy
-    | AgentPolicy
+    | AutoPolicy
     | SemanticPolicy
     | SkipPartsPolicy
     | ManualPolicy

@@ -145,7 +145,7 @@ class Store:
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
             trigger: The share of the budget above which the window is compacted, in (0, 1].
-            policy: The name of a stored policy, or a strategy such as `{"strategy": "agent"}`.
+            policy: The name of a stored policy, or a strategy such as `{"strategy": "last_n"}`.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
             model: The model that gets the windows. It decides how tokens are counted.

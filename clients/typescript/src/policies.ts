@@ -26,7 +26,8 @@ export interface Recall {
 
 type Strategy =
   | { strategy: "last_n"; config?: LastNConfig }
-  | { strategy: "agent"; config?: AgentConfig }
+  | { strategy: "auto"; config?: AutoConfig }
+  | { strategy: "agent"; config?: AutoConfig }
   | { strategy: "semantic"; config?: SemanticConfig }
   | { strategy: "skip_parts"; config: SkipPartsConfig }
   | { strategy: "manual"; config?: ManualConfig }
@@ -51,8 +52,13 @@ export interface StrategyConfig {
   clear_tool_results?: boolean | ClearToolResultsOption;
 }
 
-/** Keeps the present task, and shortens old outputs first. `identifiers` is true by default. */
-export interface AgentConfig extends StrategyConfig {
+/**
+ * The default: keeps the user's words, the present task and the plan, and removes old steps whole.
+ * `identifiers` is true by default.
+ */
+export interface AutoConfig extends StrategyConfig {
+  /** After a longer pause, the window is compacted early. The default is 300; 0 turns that off. */
+  cache_lifetime_s?: number;
   /** Names of tools whose results stay, such as one that loads a skill. */
   exclude_tools?: readonly string[];
 }

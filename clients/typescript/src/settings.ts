@@ -15,7 +15,7 @@ export interface Settings {
   budget?: number;
   /** The share of the budget above which the window is compacted, in (0, 1]. */
   trigger?: number;
-  /** The name of a stored policy, or a strategy such as `{ strategy: "agent" }`. */
+  /** The name of a stored policy, or a strategy such as `{ strategy: "semantic" }`. */
   policy?: string | Policy;
   /**
    * JSON values, at most 16 KiB. `store.context` sets only fields that the context lacks, so it

@@ -38,6 +38,7 @@ const TITLES: Record<Range["state"], string> = {
 
 const REASONS: Record<string, string> = {
   trigger: "The window had become full. Earlier messages left to make room for new ones.",
+  pause: "The prompt cache had expired in a pause, so it cost nothing to remove earlier messages.",
   limit: "The policy keeps a limited number of messages.",
   budget: "The window was over its budget. Earlier messages left.",
   items: "The window had too many messages. Earlier ones left.",

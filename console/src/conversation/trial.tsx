@@ -9,9 +9,9 @@ import { count, number } from "../words.ts";
 type Trial = PolicyPreviewResponse["before"];
 
 const POLICIES: Record<string, object> = {
+  "Keep the task and the user's words": { strategy: "auto", config: {} },
   "Remove the oldest turns": { strategy: "last_n", config: {} },
   "Keep about 20 messages": { strategy: "last_n", config: { limit: 20 } },
-  "Keep an agent's task": { strategy: "agent", config: {} },
   "Clear old tool results": { strategy: "last_n", config: { clear_tool_results: true } },
   "Leave out old reasoning": { strategy: "skip_parts", config: { kinds: ["reasoning"] } },
 };

@@ -249,7 +249,7 @@ class Chain:
         if not window.body["rewritten_version"]:
             return False
         explained = await self.context.window("parts", at_version=window.version, explain=True)
-        reasons = "trigger", "items", "bytes", "configuration"
+        reasons = "trigger", "pause", "items", "bytes", "configuration"
         return any(each.get("reason") in reasons for each in explained.explanation)
 
     async def whole(self, stored: Stored) -> Json:

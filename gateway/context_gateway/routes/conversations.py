@@ -12,7 +12,6 @@ from context_gateway.chains.deletions import delete_conversation, delete_item
 from context_gateway.chains.places import describe_conversation, find_conversation, resolved
 from context_gateway.chains.retries import claim_key
 from context_gateway.chains.users import MEMORY, USER, user_of
-from context_gateway.fitting import chosen_policy
 from context_gateway.protocol.errors import Json, invalid, not_found
 from context_gateway.protocol.items import as_listed, parse_items
 from context_gateway.protocol.requests import Metadata, decode
@@ -42,10 +41,7 @@ async def create(request: web.Request) -> web.Response:
     await claim_key(request[TENANT], None, attempt)
     chain = Chain(request[TENANT], attempt.chain_id())
     items = await _items(request, body, body.metadata or {})
-    services = request.app[SERVICES]
-    policy = services.settings.policy_member()
-    if await services.fitter.named_policy(request[TENANT]) is None:
-        policy = {"policy": chosen_policy([*items, {"role": "user"}], None, has_tools=False)}
+    policy = request.app[SERVICES].settings.policy_member()
     if is_new := not (attempt.key and await chain.exists()):
         members = {"metadata": body.metadata or {}, **policy}
         await writes.configure(chain, members, key=attempt.nonce())

@@ -46,6 +46,7 @@ STATES = {
 }
 REASONS = {
     "trigger": "the window was full",
+    "pause": "the prompt cache had expired in a pause",
     "limit": "the policy keeps a limited number of messages",
     "budget": "the window was over its budget",
     "items": "the window had too many messages",

@@ -26,6 +26,7 @@ from context_node.service.preparation import defaults_for
 from context_node.state.shard.commands import NEWEST, Defaults, Rules
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.sqlite import Synchronous
+from context_windows.compaction.strategies import REVISION
 
 RESERVED_BYTES = 256 * MIB
 """Memory that is no cache: the code, all vocabularies, the log and changes that await a flush."""
@@ -71,6 +72,7 @@ class NodeOptions(Settings):
             keys_max=self.idempotency_keys_max,
             keys_ttl_ms=round(self.idempotency_ttl_s * 1000),
             metadata_bytes_max=self.limits.metadata_bytes_max,
+            compaction_revision=REVISION,
         )
 
     @property

@@ -36,6 +36,7 @@ from context_node.state.shard.policies import Policy, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.compactors import HOUR_MS, Run
 from context_windows.compaction.plan import Plan, resolve_ratios
+from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.models.catalog import model_named
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
@@ -301,7 +302,7 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
         is_deleted = policy is None or policy.record.deleted
         return PolicyView(ref=spec.ref, generation=generation, deleted=is_deleted or UNSET)
     if spec.strategy is None:
-        return PolicyView(strategy="last_n", config={})
+        return PolicyView(strategy=DEFAULT_NAME, config={})
     return PolicyView(
         strategy=spec.strategy,
         config=msgspec.json.decode(spec.config),

@@ -28,7 +28,7 @@ MODELS = {
 
 POLICIES: list[Json] = [
     {"strategy": "last_n"},
-    {"strategy": "agent", "config": {"compress": "toon"}},
+    {"strategy": "auto", "config": {"compress": "toon"}},
     {"strategy": "semantic"},
     {"strategy": "skip_parts", "config": {"kinds": ["tool", "function", "reasoning"]}},
     {"strategy": "manual", "config": {"clear_tool_results": True, "keep_first": 1}},

@@ -425,8 +425,8 @@ class _Rows:
 
 
 def fill(shard: StoredShard, *messages: Message, **config: Any) -> StoredShard:
-    """Configure the context and append messages to it."""
-    shard.put(**config)
+    """Configure the context, by default with the plainest strategy, and append messages to it."""
+    shard.put(**{"strategy": "last_n", **config})
     for message in messages:
         shard.append(message)
     return shard

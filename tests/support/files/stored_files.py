@@ -10,6 +10,7 @@ from context_node.service.service import Service
 from context_node.state.api.errors import accepted
 from context_node.state.shard.commands import AppendMessages, Defaults, Rules
 from context_node.state.shard.file_state import CHUNK_BYTES
+from context_windows.compaction.strategies import REVISION
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import prepare_message
 from context_windows.window.items import FileRef
@@ -32,7 +33,11 @@ def command(
     message = prepare_message(NewMessage("user", [{"type": "text", "text": text}], **fields), [1])
     files = tuple(FileRef(digest(one), len(one), media_type) for one in contents)
     return AppendMessages(
-        context_id, 1, Rules(), (replace(message, files=files),), create=Defaults()
+        context_id,
+        1,
+        Rules(compaction_revision=REVISION),
+        (replace(message, files=files),),
+        create=Defaults(),
     )
 
 

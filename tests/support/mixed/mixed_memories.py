@@ -20,7 +20,7 @@ class UserChats(Chats):
     policies = (
         {"strategy": "last_n", "recall": {"when": "always", "scope": "user"}},
         {"strategy": "semantic", "recall": {"when": "always", "scope": "user"}},
-        {"strategy": "agent", "recall": {"when": "asked", "scope": "user"}},
+        {"strategy": "auto", "recall": {"when": "asked", "scope": "user"}},
         {"strategy": "manual", "recall": {"scope": "user"}},
         {"strategy": "last_n", "config": {"compress": "json"}},
     )

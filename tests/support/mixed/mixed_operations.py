@@ -31,7 +31,7 @@ MODELS = ("gpt-5.2", "claude-opus-4-7", "gpt-4")
 POLICIES = (
     {"strategy": "last_n", "recall": {"when": "always"}},
     {"strategy": "last_n", "config": {"limit": 12}},
-    {"strategy": "agent", "recall": {"when": "always"}},
+    {"strategy": "auto", "recall": {"when": "always"}},
     {"strategy": "semantic", "recall": {"when": "auto"}},
     {"strategy": "manual"},
     {"strategy": "skip_parts", "config": {"kinds": ["reasoning", "tool_call"]}},

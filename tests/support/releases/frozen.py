@@ -1,6 +1,7 @@
 """The data of each release in `tests/releases`, and all that clients read of it."""
 
 import json
+import re
 import subprocess
 import tarfile
 from dataclasses import dataclass
@@ -19,6 +20,9 @@ OF_ONE_CLUSTER = frozenset({"incarnation", "archived_seq"})
 
 REMOVED = frozenset({"earlier_sources"})
 """Fields that responses have lost. This one is now a part of `sources`."""
+
+_OLD_DEFAULTS = re.compile(r'(?<="strategy": ")last_n')
+"""A context of 0.1 that has no policy of its own gets the present default."""
 
 QUOTING = "quoting"
 """The context whose window quotes other chats. Backups and the archive leave such quotes out."""
@@ -67,6 +71,7 @@ def assert_reads(url: str, expected: dict[str, Any]) -> None:
     """Check the response for each path. A later release may add fields."""
     for path, response in expected.items():
         now, then = (_lines(_within(each, response)) for each in (read(url, path), response))
+        now, then = ([_OLD_DEFAULTS.sub("auto", line) for line in each] for each in (now, then))
         assert now == then, "\n".join(unified_diff(then, now, path, "now", lineterm=""))
 
 

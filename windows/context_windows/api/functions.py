@@ -23,7 +23,7 @@ def fit(
     *,
     model: str,
     budget: int | None = None,
-    policy: str | Mapping[str, Any] = "last_n",
+    policy: str | Mapping[str, Any] = "auto",
     format: str = "openai",
     instructions: Any = None,
     tools: Any = None,
@@ -49,8 +49,8 @@ def fit(
         budget: The maximum size of the request in tokens, with instructions and tools. By default
             it is the model's context size without room for an answer, and below the size at which
             its price rises.
-        policy: What leaves the window: `last_n`, `agent`, `semantic` or `manual`. With options, and
-            for `skip_parts`: `{"strategy": "agent", "config": {"keep_first": 1}}`.
+        policy: What leaves the window: `auto`, `last_n`, `semantic` or `manual`. With options, and
+            for `skip_parts`: `{"strategy": "auto", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
             `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`. Pass LangChain's
             messages through its `messages_from_dict`.

@@ -11,7 +11,7 @@ from context_windows.api.cache import Cache
 from context_windows.api.sdk_objects import to_json
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy, resolve_ratios
-from context_windows.compaction.strategies import parse_strategy
+from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
 from context_windows.errors import InvalidPolicy, InvalidRequest
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
@@ -47,7 +47,7 @@ class Arguments(msgspec.Struct, frozen=True):
     model: str = ""
     model_family: str | None = None
     budget: Annotated[int, msgspec.Meta(ge=1)] | None = None
-    policy: str | _Policy = "last_n"
+    policy: str | _Policy = DEFAULT_NAME
     format: str = "openai"
     instructions: str | list[dict[str, Any]] | None = None
     tools: list[dict[str, Any]] | dict[str, Any] | None = None
@@ -173,7 +173,7 @@ def _strategy(policy: str | _Policy) -> Strategy:
     if name in COMPACTORS:
         raise InvalidPolicy(
             f"The strategy {name!r} has summaries written in the background, which only a store"
-            " can do. Use 'agent' or 'semantic', which keep values or notes of what leaves.",
+            " can do. Use 'auto' or 'semantic', which keep values or notes of what leaves.",
             field="policy",
         )
     return parse_strategy(name, config, "policy.config")

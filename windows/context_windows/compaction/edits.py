@@ -1,4 +1,4 @@
-"""The edits of strategies and options, revision 1. Each leaves the floor and pinned units whole.
+"""The edits of strategies and options. Each leaves the floor and pinned units whole.
 
 `clear_tool_results` replaces old tool results by a short placeholder. The newest results, errors,
 and results of excluded tools and of tools that the provider ran stay. The floor includes the newest
@@ -11,11 +11,6 @@ stays. So do the newest media, errors, and results of tools that the provider ra
 `skip_parts` leaves parts of certain types out of older messages, all at once. A call and its result
 leave together, and only if both types match, and with them the reasoning that led to the call.
 Other reasoning leaves only finished turns, also that in tags of an answer's text.
-
-`agent` shortens old outputs, so that more steps stay in the window. Outputs are the results of
-tools. In a window without any, they are the user messages: agents without tool calls send the
-output of their commands so. The oldest are cut first, and only until the goal is met. The newest
-steps, up to half of the goal, stay as they are.
 """
 
 from collections import defaultdict
@@ -23,7 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from context_windows.compaction.shortening import Shortening, find_media, shorten, stripped
+from context_windows.compaction.shortening import find_media, stripped
 from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
@@ -213,27 +208,3 @@ class SkipParts:
                     fits = type(item) is MessageItem and part.type.startswith(self.kinds)
                     matches[part.call_id] = matches.get(part.call_id, True) and fits
         return matches
-
-
-def shorten_outputs(items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
-    """The items with old outputs shortened; None if there are none to shorten."""
-    excess = sum([unit.tokens for unit in analysis.units if not unit.in_prefix]) - tokens
-    old = [unit for unit in analysis.units if not unit.floor]
-    recent = 0
-    while old and (recent := recent + old[-1].tokens) <= tokens // 2:
-        old.pop()
-    has_tools = any(item.has_links() for item in items)
-    depths: dict[int, Mapping[int, int]] = {}
-    for unit in old:
-        if excess <= 0:
-            break
-        outputs = [
-            position
-            for position in unit.positions
-            if (items[position].has_links() if has_tools else items[position].role == "user")
-        ]
-        before = sum([items[position].tokens for position in outputs])
-        cuts = shorten(items, outputs, before - excess)
-        depths.update(cuts.depths)
-        excess -= before - cuts.tokens
-    return Shortening(depths, tokens + excess).applied(items) if depths else None

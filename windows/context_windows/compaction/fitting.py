@@ -6,6 +6,7 @@ plan. So its beginning stays the same from read to read, as that of the stored w
 
 from collections.abc import Container, Sequence
 
+from context_windows.compaction.pauses import arrival, written_ms
 from context_windows.compaction.plan import (
     NOTHING,
     Plan,
@@ -44,7 +45,7 @@ class Fitting:
         self._batched = batched
         self._rewritten_version, self._stable_seq = stored.rewritten_version, stored.stable_seq
         self._rewrites = stored.rewrites
-        self._newest_seq = 0
+        self._newest_seq = self._newest_ms = 0
         self.skipped: list[Range] = []
         """The messages that the strategy's edits have removed."""
         # A further result needs its call, so then one compaction follows at the end.
@@ -91,11 +92,15 @@ class Fitting:
     def _join(self, items: Sequence[Item]) -> None:
         window, plan = self.window, self._plan
         for item in items:
+            # After a gap, the time between two items is no pause.
+            earlier_ms = self._newest_ms if item.seq == self._newest_seq + 1 else 0
             self._newest_seq = max(self._newest_seq, item.to_seq)
+            self._newest_ms = max(self._newest_ms, at_ms := written_ms(item))
             is_rewritten = bool(window.join(item))
             if type(item) is RecalledItem or item.seq in self._batched:
                 continue  # It is fitted together with its question, or the rest of its append.
-            outcome = compact(window, plan) if self._stuck < STUCK_MAX else NOTHING
+            arrived = arrival(item, at_ms, earlier_ms)
+            outcome = compact(window, plan, arrived) if self._stuck < STUCK_MAX else NOTHING
             self.skipped += outcome.skipped
             self._stuck += self._stuck < STUCK_MAX and is_due(window, plan)
             if outcome.changed or is_rewritten:

@@ -42,8 +42,10 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return not self.outgrows(earlier) and self.budget >= earlier.budget - earlier.margin
 
 
-def limits_of(plan: Plan, window: Window, model: str, tokenizer: str) -> Limits:
-    """The limits of a window under a plan, with the token counts of a model."""
+def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
+    """The limits of a window under a plan, with the token counts of a model. The plan's budget has
+    been `corrected` by so many tokens after reports of usage. That is left out, because it falls
+    with each compaction, which a refill would then undo."""
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)
-    return Limits(crc32(named.encode()), plan.budget, int(room * SMALL_SHARE))
+    return Limits(crc32(named.encode()), plan.budget + corrected, int(room * SMALL_SHARE))

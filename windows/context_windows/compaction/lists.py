@@ -15,6 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from context_windows.compaction.requests import typed_texts
+from context_windows.messages.file_stubs import SIGN
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
     Found,
@@ -27,6 +29,7 @@ from context_windows.window.lists import (
     HEADING_TOKENS,
     LINE_TOKENS,
     NOTES_HEADING_TOKENS,
+    QUOTE,
     ListEntry,
     list_tokens,
     token_bound,
@@ -44,10 +47,17 @@ from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_item
 from context_windows.window.units import Analysis
 
-VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 2_000
+VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 1_000
 """Identifiers take at most this share of the room, and this many tokens."""
 NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
 """The same for a list with notes. Each record of the context has the list."""
+
+QUOTES_SHARE = 0.15
+"""Quotes of the user's messages take at most this share of the room."""
+NEWEST_QUOTES = 3
+"""So many of the newest messages are quoted first. One of them may be the present task."""
+DENIAL_DIVISOR = 4
+"""A message that forbids or retracts something is chosen as if it were so much shorter."""
 
 HIDDEN_MAX = 48
 """Maximum number of entries that are kept without being shown."""
@@ -84,6 +94,8 @@ class ListRoom(NamedTuple):
 
     values: int
     notes: int
+    quotes: int = 0
+    """If not 0, the notes are whole messages of the user, which take at most so much."""
 
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
@@ -112,35 +124,87 @@ def with_list(
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
     lost = [item for item in before if type(item) is MessageItem and item not in staying]
-    position = _position(after, analysis)
-    if position is None:
+    if _position(after, analysis, ()) is None:
         return list(after)
     if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
-        return [*after[:position], lists[0], *after[position:]]
+        return _with_list_item(after, analysis, lists[0])
     old = [entry for item in lists for entry in item.entries]
+    held = {item.seq for item in after}
+    gone = [item for item in lost if item.seq not in held]
+    notes = [entry for entry in old if entry.is_note and entry.seq not in held]
+    quotes: tuple[ListEntry, ...] = ()
+    if room.quotes:
+        quotes = _best_quotes([*(e for e in notes if e.key == QUOTE), *_new_quotes(gone)], room)
+        left = room.notes - (list_tokens(quotes) - HEADING_TOKENS)
+        room = ListRoom(max(0, min(room.values, left)), 0)
     entries: tuple[ListEntry, ...] = ()
     if room.values:
         values = _ranked([entry for entry in old if not entry.is_note], lost)
-        entries = _chosen(values, after, room.values)
+        entries = _chosen(values, after, quotes, room.values)
     if room.notes:
-        held = {item.seq for item in after}
-        notes = [entry for entry in old if entry.is_note and entry.seq not in held]
-        notes += _new_notes(notes, [item for item in lost if item.seq not in held])
+        notes = [entry for entry in notes if entry.key != QUOTE]
+        notes += _new_notes(notes, gone)
         entries += _best_notes(notes, room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS)
-    if not any(entry.is_shown for entry in entries):
+    if not any(entry.is_shown for entry in (*entries, *quotes)):
         return list(after)
-    return [*after[:position], list_item(entries), *after[position:]]
+    return _with_list_item(after, analysis, list_item((*entries, *quotes)))
 
 
-def _position(items: Sequence[Item], analysis: Analysis) -> int | None:
-    """Behind the system messages and the first messages, which thus stay in a prompt cache. None if
-    nothing follows them."""
+def _with_list_item(items: Sequence[Item], analysis: Analysis, listed: ListItem) -> list[Item]:
+    position = _position(items, analysis, listed.entries)
+    return [*items[:position], listed, *items[position:]]
+
+
+def _position(
+    items: Sequence[Item], analysis: Analysis, entries: Sequence[ListEntry]
+) -> int | None:
+    """After the system messages and the first messages, which thus stay in a prompt cache, but
+    before a kept request that is newer than a quote. None if nothing follows those messages."""
+    quoted = min([entry.seq for entry in entries if entry.key == QUOTE], default=None)
     for position, item in enumerate(items):
         if type(item) is RecalledItem or not item.is_plain:
             return position
-        if item.role not in SYSTEM_ROLES and analysis.unit_of[position] not in analysis.first:
+        is_first = analysis.unit_of[position] in analysis.first
+        if item.role not in SYSTEM_ROLES and not (is_first and (not quoted or item.seq < quoted)):
             return position
     return None
+
+
+def _new_quotes(gone: Sequence[MessageItem]) -> Iterator[ListEntry]:
+    """An entry for each text that the user has written in these messages."""
+    for item, part, text in typed_texts(gone):
+        if SIGN not in text:
+            cost = token_bound(text)
+            # Otherwise the part's cost is a client's, or was set to 0 by a provider's summary.
+            if item.parts[part].tokens and (item.counts or _has_own_count(item)):
+                cost = min(cost, item.parts[part].tokens)
+            weight = cost // DENIAL_DIVISOR if may_retract(text[:1_000]) else cost
+            yield ListEntry(
+                item.seq, QUOTE, text, LINE_TOKENS[QUOTE], cost + 2, weight, is_note=True
+            )
+
+
+def _has_own_count(item: MessageItem) -> bool:
+    """Whether the server has counted a message. A client's count has no overhead."""
+    parts = sum([item.part_tokens(part) for part, _ in item.active_parts()])
+    return item.tokens >= parts + MESSAGE_OVERHEAD_TOKENS
+
+
+def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry, ...]:
+    """The newest few and then the shortest, as far as they fit, in the order of their messages. Of
+    equal texts the newest counts. A quote's `weight` is its length, so a lower one is better."""
+    in_order = sorted(quotes, key=attrgetter("seq"))
+    newest_first = [*{entry.value: entry for entry in in_order}.values()]
+    newest_first.sort(key=lambda entry: -entry.seq)
+    older = sorted(newest_first[NEWEST_QUOTES:], key=attrgetter("weight"))
+    left, kept = min(room.quotes, room.notes - HEADING_TOKENS - NOTES_HEADING_TOKENS), set[int]()
+    for number, entry in enumerate([*newest_first[:NEWEST_QUOTES], *older]):
+        cost = entry.key_tokens + entry.value_tokens
+        # One long message must not push out all short ones.
+        if cost <= (left // 2 if number < NEWEST_QUOTES and older else left):
+            kept.add(id(entry))
+            left -= cost
+    return tuple([entry for entry in in_order if id(entry) in kept])
 
 
 def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListEntry]:
@@ -151,11 +215,13 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
     mentioned: set[str] = set()
     for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
         for part, info in zip(_parts(item), item.parts, strict=False):
-            # After a recount, the costs are those of another tokenizer.
-            counted = info.identifier_tokens if item.counts is None else b""
+            in_part, counted = find_identifiers(part, item.role), info.identifier_tokens
+            # The costs may be those of another tokenizer, or of what an older release has found.
+            if item.counts is not None or len(counted) != 2 * len(in_part):
+                counted = b""
             if part["type"] == "text" and item.role == "assistant":
                 mentioned.update(found.value for found in in_text(part["text"]))
-            for at, (found, weight) in enumerate(_weighed(find_identifiers(part, item.role))):
+            for at, (found, weight) in enumerate(_weighed(in_part)):
                 if found.key in COUNTED_KINDS and not found.is_named:
                     weights[found.value] += weight
                 fresh[found.value] = max(fresh[found.value], weight)
@@ -274,10 +340,16 @@ def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:
 
 
 def _chosen(
-    ranked: Sequence[ListEntry], window: Sequence[Item], tokens_max: int
+    ranked: Sequence[ListEntry],
+    window: Sequence[Item],
+    quotes: Sequence[ListEntry],
+    tokens_max: int,
 ) -> tuple[ListEntry, ...]:
-    """The entries to keep, in the order of their messages."""
-    text = _newest_text(window)
+    """The entries to keep, in the order of their messages. Values that the window or the quotes
+    have are not shown."""
+    # The last question may be shorter in the next call, which must find the same list.
+    window = window[:-1] if window and window[-1].is_question() else window
+    text = b"\n".join([_newest_text(window), *[quote.value.encode() for quote in quotes]])
     left = tokens_max - HEADING_TOKENS
     keys: dict[str, int] = {}
     shown: list[ListEntry] = []

@@ -8,7 +8,7 @@ check costs a few comparisons for a window of any size.
 Eviction removes units until the window meets its goal, and leaves something to work with. Earlier
 turns leave whole, then summaries, then units of the last turn, oldest first. The turn with which
 too little would be left is thinned instead: its middle leaves, and its question and its last answer
-are shortened.
+are shortened. The strategy `auto` thins every turn, and never shortens an old step.
 """
 
 from collections import Counter, deque
@@ -22,13 +22,17 @@ from context_windows.compaction.kept_units import KeptUnits
 from context_windows.compaction.lists import (
     NOTES_SHARE,
     NOTES_TOKENS_MAX,
+    QUOTES_SHARE,
     VALUES_SHARE,
     VALUES_TOKENS_MAX,
     ListRoom,
     with_list,
     without_lists,
 )
+from context_windows.compaction.pauses import Arrival
+from context_windows.compaction.requests import find_turns, typed_texts
 from context_windows.compaction.shortening import Shortening, shorten, without_oldest_files
+from context_windows.compaction.steps import is_step, step_order
 from context_windows.messages.compression import Compression
 from context_windows.window.blocks import (
     has_blocks,
@@ -58,15 +62,27 @@ RESERVE_DIVISOR = 4
 """A floor near or above the target does not evict everything: a quarter of the target remains for
 earlier messages, as far as the trigger allows."""
 
-KEPT_ANSWERS_SHARE = 0.2
+KEPT_ANSWERS_SHARE = 0.1
 """The share of the room that kept answers may take in addition to their deepest cuts."""
+
+PAUSE_TRIGGER, PAUSE_TARGET = 0.84, 0.7
+"""After a pause, a window above the first share of its target is compacted to the second."""
+
+EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
+"""See `_expects_passing_text`. Both are shares of the room."""
+
+STEP_TARGET = 0.9
+"""See `_even_goal`: a share of the target."""
+
+WHOLE_STEP_TRIGGER = 0.75
+"""Up to this share of the trigger, a large step stays if too little would be left without it."""
 
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
 """A compaction keeps an unread block up to the first share of the room that the floor leaves, and
 a profile up to the second share of the rest."""
 
 WINDOW_BYTES_MAX = 16 << 20
-"""Maximum size of a window's bodies, revision 1. It includes a share of their files
+"""Maximum size of a window's bodies. It includes a share of their files
 (`FILE_WEIGHT_DIVISOR`). Above it the oldest files leave, and then eviction acts, as with `limit`.
 Tokens do not bound the size: an image costs few tokens, and a client's `token_count` may be 0."""
 
@@ -87,8 +103,11 @@ class Strategy:
     """The number of first messages that belong to the floor; see `analyse`."""
     keeps_question: bool = False
     """Whether the last user message is never taken for the output of a command."""
-    keeps_task: bool = False
-    """Whether the newest requests and their answers belong to the floor; see `kept_units`."""
+    is_auto: bool = False
+    """Whether the opening, the task and the plan belong to the floor (`kept_units`), steps leave
+    whole, and the list quotes the user's messages that have left."""
+    cache_lifetime_ms: int = 0
+    """After such a pause between two messages, a window is compacted early. 0 turns that off."""
     kept_tools: frozenset[str] = frozenset()
     """The tools whose calls and results belong to the floor."""
     identifiers: bool = False
@@ -102,7 +121,7 @@ class Strategy:
 
     @property
     def has_list(self) -> bool:
-        return self.identifiers or self.notes
+        return self.identifiers or self.notes or self.is_auto
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +135,8 @@ class Plan:
     strategy: Strategy
     items_max: int
     bytes_max: int = WINDOW_BYTES_MAX
+    list_tokens: int = 0
+    """During a compaction, the size of the list that has been taken out of the window."""
 
     def room(self, window: Window) -> int:
         """The part of the budget that the pinned prefix leaves, in tokens."""
@@ -133,8 +154,14 @@ class Plan:
         kept = KeptUnits(items, analysis, *[max(1, limit) for limit in limits])
         if strategy.kept_tools:
             kept.keep_results(strategy.kept_tools)
-        if strategy.keeps_task:
-            kept.keep_task()
+        if strategy.is_auto:
+            kept.keep_opening()
+        if strategy.is_auto or strategy.keep_first:
+            turns = find_turns(items, analysis)
+            kept.keep_first_answers(turns)
+            if strategy.is_auto:
+                kept.keep_task(turns)
+                kept.keep_plans()
         return analysis
 
     def shrunk(self, count: int) -> int:
@@ -208,6 +235,8 @@ class Goal:
     keeps_summaries: bool = False
     """Whether summaries leave last, and only above `tokens_max`: a compactor can still summarize
     the messages that leave, but a summary would be lost."""
+    has_whole_steps: bool = False
+    """Whether the steps of every turn leave one by one, and none is shortened."""
 
     def is_met(self, window: Window, analysis: Analysis) -> bool:
         return window.tokens - window.prefix_tokens <= self.tokens and self.allows(
@@ -223,18 +252,24 @@ class Goal:
         )
 
 
-def compact(window: Window, plan: Plan) -> Outcome:
-    """Bring the window below its target if it is above its trigger. Cheap if it is not."""
+def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outcome:
+    """Bring the window below its target if it is above its trigger. Cheap if it is not. After an
+    append, its `arrival` may be a reason to compact earlier."""
     window.settle()
     if window.is_discount_due:
         window.is_discount_due = False
         if (items := discounted(window.items)) is not None:
             window.replace_items(items)
-            outcome = compact(window, plan)
+            outcome = compact(window, plan, arrival)
             return outcome if outcome.changed else Outcome(changed=True, forced=False)
-    if not is_due(window, plan):
+    if arrival is not None and _is_free_now(window, plan, arrival):
+        plan, reason = replace(plan, target_ratio=PAUSE_TARGET * plan.target_ratio), "pause"
+    elif is_due(window, plan):
+        reason = _reason(window, plan)
+    elif arrival is not None and _expects_passing_text(window, plan, arrival.item):
+        reason = "trigger"
+    else:
         return NOTHING
-    reason = _reason(window, plan)
     before = window.items
     if has_blocks(before):
         return replace(_compact_around_block(window, plan), reason=reason)
@@ -246,11 +281,35 @@ def compact(window: Window, plan: Plan) -> Outcome:
         window.replace_items(without_lists(before))
     room = plan.room(window) + 1
     ratio = plan.target_ratio * (room - min(listed, share(room, NOTES_SHARE))) / room
-    outcome = _compact_messages(window, replace(plan, target_ratio=ratio), reason)
+    outcome = _compact_messages(
+        window, replace(plan, target_ratio=ratio, list_tokens=listed), reason
+    )
     if plan.strategy.has_list:
         renew_list(window, plan, before)
     changed = window.items != before
     return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
+
+
+def _is_free_now(window: Window, plan: Plan, arrival: Arrival) -> bool:
+    """Whether the provider's cache has expired, and the window is large enough to gain by that."""
+    if not 0 < plan.strategy.cache_lifetime_ms < arrival.pause_ms:
+        return False
+    return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
+
+
+def _expects_passing_text(window: Window, plan: Plan, newest: Item) -> bool:
+    """Whether a chat that has been compacted before is nearly full, and its question is unusually
+    long. Apps put retrieved text into the last question, and take it out later. If its size decided
+    whether the window is compacted, the window's beginning would move back and forth."""
+    room = plan.room(window)
+    if not (plan.strategy.is_auto and newest.tokens > LONG_QUESTION_SHARE * room):
+        return False
+    earlier_tokens = window.tokens - window.prefix_tokens - newest.tokens
+    if not newest.is_question() or earlier_tokens <= EARLY_TRIGGER * plan.trigger_ratio * room:
+        return False
+    earlier = [item.tokens for item in window.items if item.is_question() and item is not newest]
+    has_list = any(type(item) is ListItem for item in window.items)
+    return has_list and 2 * max(earlier, default=0) < newest.tokens
 
 
 def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
@@ -269,7 +328,11 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     kept, strategy = max(0, min(listed, free)), plan.strategy
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
+    quotes = min(share(room, QUOTES_SHARE), NOTES_TOKENS_MAX, max(free // 2, kept))
     sizes = ListRoom(values * strategy.identifiers, notes * strategy.notes)
+    if strategy.is_auto:
+        most = min(sizes.values + quotes, max(2 * free // 3, kept))
+        sizes = ListRoom(sizes.values, most, quotes)
     items = with_list(before, window.items, sizes, plan.analyse(window))
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
@@ -288,7 +351,7 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     skipped: tuple[Range, ...] = ()
     evicted: tuple[Range, ...] = ()
     if cuts is None or is_due(window, plan):
-        skipped, evicted = _shrink(window, plan, analysis)
+        skipped, evicted = _shrink(window, plan, analysis, reason)
     changed = window.items != before
     missed = _missed(before, window.items, skipped) if plan.strategy.compactor else ()
     return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted, missed)
@@ -362,9 +425,12 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
     floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
     tokens = sum([unit.tokens for unit in floor])
     first = set(analysis.first)
-    question = first if analysis.last_user is None else {*first, analysis.last_user}
+    last_user, is_auto = analysis.last_user, plan.strategy.is_auto
+    if is_auto and last_user and not any(typed_texts([window.items[last_user.positions[0]]])):
+        last_user = None  # It is the output of a command.
+    question = first if last_user is None else {*first, last_user}
     stages = [question, first, set()]  # the units that stay whole
-    asked = {analysis.last_user} if plan.strategy.keeps_question and analysis.last_user else None
+    asked = {last_user} if last_user and (is_auto or plan.strategy.keeps_question) else None
     if asked and tokens > room:
         stages.insert(1, asked)
     elif room - target // RESERVE_DIVISOR < tokens <= room:
@@ -384,11 +450,11 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
 
 
 def _shrink(
-    window: Window, plan: Plan, analysis: Analysis
+    window: Window, plan: Plan, analysis: Analysis, reason: str
 ) -> tuple[tuple[Range, ...], tuple[Range, ...]]:
     """Run the edits and then eviction, until the goal is met. Returns the messages that each of
     the two removed."""
-    goal = _goal(window, plan, analysis)
+    goal = _goal(window, plan, analysis, reason)
     before = window.items
     if window.size_bytes > goal.size:
         items = without_oldest_files(before, analysis, window.size_bytes - goal.size)
@@ -408,7 +474,7 @@ def _shrink(
     return skipped, evict(window, analysis, goal)
 
 
-def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
+def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
     count = plan.strategy.limit
     if count is not None and analysis.counted > count:
         count = plan.shrunk(count)
@@ -421,9 +487,26 @@ def _goal(window: Window, plan: Plan, analysis: Analysis) -> Goal:
     room, target = plan.room(window), plan.target(window)
     most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
     floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
-    tokens = max(target, min(most, floor + target // RESERVE_DIVISOR))
+    is_auto = plan.strategy.is_auto
+    wanted = _even_goal(window, plan) if is_auto and reason == "trigger" else target
+    tokens = max(wanted, min(most, floor + target // RESERVE_DIVISOR))
     has_compactor = plan.strategy.compactor is not None
-    return Goal(tokens, (target + 1) // 2, most, count, items, size, has_compactor)
+    return Goal(
+        tokens, (min(target, tokens) + 1) // 2, most, count, items, size, has_compactor, is_auto
+    )
+
+
+def _even_goal(window: Window, plan: Plan) -> int:
+    """The size of the body after a compaction. In a chat, each one removes the same amount. So the
+    window then begins at the same message, however long the last question is, which may be shorter
+    in the next call."""
+    target, items = plan.target(window), window.items
+    if not (items and items[-1].is_plain):
+        return target
+    question = items[-1].tokens if items[-1].is_question() else 0
+    full = share(plan.room(window), plan.trigger_ratio) - plan.list_tokens
+    removed = full - share(target, STEP_TARGET)
+    return min(window.tokens - window.prefix_tokens - removed, target + min(question, target // 2))
 
 
 def _reason(window: Window, plan: Plan) -> str:
@@ -492,17 +575,13 @@ def needs_compaction(window: Window, plan: Plan) -> bool:
     """Whether the window is above its trigger and has units outside the floor to evict."""
     if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
         return False
-    if plan.strategy.keeps_task or plan.strategy.kept_tools:
+    if plan.strategy.is_auto or plan.strategy.kept_tools or plan.strategy.keep_first:
         return any(not unit.floor for unit in plan.analyse(window).units)
     # A manual window stays above its trigger for many reads. What is evictable among its closed
     # items alone remains so, whatever follows them.
-    keep_first = plan.strategy.keep_first
-    if keep_first in window.evictable_with:
-        return True
-    if _has_evictable(window.items[: window.closed_count], keep_first):
-        window.evictable_with += (keep_first,)
-        return True
-    return _has_evictable(window.items, keep_first)
+    if not window.has_evictable and _has_evictable(window.items[: window.closed_count]):
+        window.has_evictable = True
+    return window.has_evictable or _has_evictable(window.items)
 
 
 def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
@@ -513,8 +592,8 @@ def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
     return recalled > 0 and body <= share(plan.room(window), plan.trigger_ratio)
 
 
-def _has_evictable(items: Sequence[Item], keep_first: int) -> bool:
-    return any(not unit.floor for unit in analyse(without_blocks(items), keep_first).units)
+def _has_evictable(items: Sequence[Item]) -> bool:
+    return any(not unit.floor for unit in analyse(without_blocks(items)).units)
 
 
 def over_budget_reason(window: Window, plan: Plan) -> str | None:
@@ -549,6 +628,8 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     gone: set[int] = set()
     cuts: Shortening | None = None
     groups = _eviction_order(items, analysis)
+    if goal.has_whole_steps:
+        groups = deque(step_order(items, analysis, groups))
     if goal.keeps_summaries:
         groups = deque(sorted(groups, key=lambda group: group[0].summary))
     while groups:
@@ -566,7 +647,10 @@ def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
         positions = [position for unit in group for position in unit.positions]
         rest = body - sum([unit.tokens for unit in group])
         is_too_little = is_tokens_alone and rest < goal.tokens_min
-        if is_too_little or not groups:
+        if goal.has_whole_steps and is_step(items, group):
+            if is_too_little and body <= WHOLE_STEP_TRIGGER * goal.tokens_max:
+                break
+        elif is_too_little or not groups:
             pieces = _thinning_order(items, group)
             if len(pieces) == 1 and is_tokens_alone:
                 tried = shorten(items, positions, goal.tokens - rest)

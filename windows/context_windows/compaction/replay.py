@@ -14,6 +14,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
+from context_windows.compaction.pauses import arrival, written_ms
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import Unchanged, add_extents, to_extents
@@ -46,13 +47,16 @@ class Checkpoint(NamedTuple):
     """The window with its totals, unless a call or reasoning in it waits for a later message."""
     tokens: int = 0
     """Of all those messages, except the hidden ones."""
+    latest_ms: int = 0
+    """The latest time of those messages, in Unix milliseconds; 0 if none has a time."""
 
 
 class Replay:
     """The `window` of the first `count` messages of a history."""
 
     def __init__(self, plan: Plan, start: Checkpoint | None = None) -> None:
-        self.count, items, rewrites, self._removed, _, closed, self._tokens = start or Checkpoint()
+        start = start or Checkpoint()
+        self.count, items, rewrites, self._removed, _, closed, self._tokens, self._latest_ms = start
         self.window = Window(rewrites=rewrites) if closed is None else _copied(closed)
         if closed is None:
             self.window.replace_items(items)
@@ -65,7 +69,7 @@ class Replay:
         window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
         closed = None if window.open_calls or window.loose else _copied(window)
         state = tuple(window.items), window.rewrites, self._removed
-        return Checkpoint(self.count, *state, is_whole, closed, self._tokens)
+        return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
 
     def append_next(self, history: Sequence[Item]) -> bool:
         """Append the next message of the history, and compact the window if that is due. Returns
@@ -75,7 +79,9 @@ class Replay:
         count_before = window.count
         has_returned = not item.is_plain and self._return_calls(history)
         is_late = bool(window.join(item))
-        outcome = compact(window, self._plan)
+        at_ms = written_ms(item)
+        outcome = compact(window, self._plan, arrival(item, at_ms, self._latest_ms))
+        self._latest_ms = max(at_ms, self._latest_ms)
         self.count += 1
         self._tokens += item.tokens if item.parts else 0
         if is_rewritten := has_returned or is_late or outcome.changed:

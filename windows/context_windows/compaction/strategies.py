@@ -1,8 +1,8 @@
 """The built-in strategies, by name and configuration.
 
 `parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
-`Strategy`, which compaction runs when commands are applied. Each strategy has a revision number.
-Its behaviour changes only with a new revision. `summarize` and `webhook` run outside
+`Strategy`, which compaction runs when commands are applied. A change of any strategy's
+behaviour needs a new `REVISION`. `summarize` and `webhook` run outside
 (`compactors`), so here they only have their configuration checked.
 """
 
@@ -18,7 +18,6 @@ from context_windows.compaction.edits import (
     ClearMedia,
     ClearToolResults,
     SkipParts,
-    shorten_outputs,
 )
 from context_windows.compaction.options import (
     KEEP_FIRST_MAX,
@@ -29,10 +28,16 @@ from context_windows.compaction.options import (
     check_names,
     check_range,
 )
+from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.compaction.plan import Edit, Strategy
 from context_windows.errors import InvalidPolicy
 
 LIMIT_MAX = 1_000_000
+
+REVISION = 2
+"""The revision of the rules by which windows are compacted. Replicas must apply one log alike, so
+each command names the revision of its proposer, and nodes with different revisions do not form a
+cluster. `tests/contexts/test_revision.py` fails if a window changes and this number does not."""
 
 
 class BuiltInConfig(StrategyConfig, frozen=True):
@@ -91,29 +96,36 @@ class ManualConfig(BuiltInConfig, frozen=True):
         return Strategy(manual=True)
 
 
-class AgentConfig(BuiltInConfig, frozen=True):
-    """The present task stays, and so do the results of `exclude_tools`."""
+class AutoConfig(BuiltInConfig, frozen=True):
+    """Keeps what a model cannot read again: the user's words, the present task, the plan, and the
+    results of `exclude_tools`. Old steps leave whole. After a pause of more than `cache_lifetime_s`
+    the window is compacted early; 0 turns that off."""
 
     exclude_tools: list[str] = msgspec.field(default_factory=list)
     identifiers: bool = True
+    cache_lifetime_s: int = CACHE_LIFETIME_MS // 1000
 
     def strategy(self, field: str) -> Strategy:
         check_names(self.exclude_tools, f"{field}.exclude_tools")
-        tools = frozenset(self.exclude_tools)
-        return Strategy((shorten_outputs,), keeps_task=True, kept_tools=tools)
+        check_range(self.cache_lifetime_s, 0, LIMIT_MAX, f"{field}.cache_lifetime_s")
+        return Strategy(
+            is_auto=True,
+            cache_lifetime_ms=1000 * self.cache_lifetime_s,
+            kept_tools=frozenset(self.exclude_tools),
+        )
 
 
 _CONFIGS: dict[str, type[BuiltInConfig | Compactor]] = {
+    "auto": AutoConfig,
+    "agent": AutoConfig,  # Its name in 0.1.
     "last_n": LastNConfig,
-    "agent": AgentConfig,
     "skip_parts": SkipPartsConfig,
     "semantic": SemanticConfig,
     "manual": ManualConfig,
     **COMPACTORS,
 }
 STRATEGY_NAMES = tuple(sorted(_CONFIGS))
-DEFAULT_STRATEGY = Strategy()
-"""`last_n` without a limit, for contexts without a policy."""
+DEFAULT_NAME = "auto"
 
 _INSTEAD = {
     "clear_tool_results": "use 'last_n' with the config {\"clear_tool_results\": true}",
@@ -138,12 +150,13 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
     else:
         strategy = parsed.strategy(field)
     strategy = _with_options(strategy, parsed, field)
-    if strategy == DEFAULT_STRATEGY:
+    if strategy == Strategy():
         return strategy
     removing = msgspec.structs.asdict(parsed)
     if strategy.compactor:
         # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
         removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
+    name = DEFAULT_NAME if isinstance(parsed, AutoConfig) else name
     return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
 
 
@@ -201,3 +214,7 @@ def _valid_values(kind: type, where: str) -> str:
         if isinstance(value, type) and issubclass(value, msgspec.Struct):
             return f"an object with {_valid_values(value, '')}"
     return ", ".join(value for value in values if isinstance(value, str))
+
+
+DEFAULT_STRATEGY = parse_strategy(DEFAULT_NAME, {})
+"""For windows without a policy."""

@@ -1,4 +1,4 @@
-"""Shortens a part to its beginning and its end, with a marker that names the message. Revision 1.
+"""Shortens a part to its beginning and its end, with a marker that names the message.
 
     cut_part({"type": "text", "text": log}, depth=2, seq=7)
 

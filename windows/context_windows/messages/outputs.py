@@ -271,7 +271,7 @@ def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str
         without_media({"type": "image_url", "image_url": {"url": "data:image/png;base64,iVBO…"}})
         # {"type": "text", "text": "[old image cleared]"}
 
-    This is revision 1 of the notes. The leader counts the result (`PartInfo.bare_tokens`), so it
+    The leader counts the result (`PartInfo.bare_tokens`), so it
     need not find all that a model gets as media.
     """
     kind = part_kind(part)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 REWRITES_MAX = 8
-"""Number of rewrites that a window tells apart, revision 1."""
+"""Number of rewrites that a window tells apart."""
 
 
 class Rewrite(NamedTuple):

@@ -124,7 +124,7 @@ def _prepare(
     prepared = prepare_message(
         message, counts, outputs, needs_digest, cuts, bare_tokens=bare, compressed=shorter
     )
-    if strategy.has_list:
+    if strategy.identifiers or strategy.notes:
         prepared = _with_list_costs(prepared, message, tokenizer, strategy)
     if not message.file_key:
         return prepared

@@ -1,4 +1,4 @@
-"""Finds the identifiers in a message. Revision 1.
+"""Finds the identifiers in a message.
 
     find_identifiers({"type": "text", "text": "Order A-1042 is late."}, "user")
     # [Found(key="id", value="A-1042", ...)]
@@ -13,6 +13,7 @@ has no line break and no markup, and at most three words; the time for a part is
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -33,6 +34,9 @@ from context_windows.window.lists import count_pair
 VALUE_CHARS_MAX, NAME_CHARS_MAX = 200, 64
 TEXT_CHARS_MAX = 16_384
 """Of a longer text only the beginning and the end are searched."""
+WHOLE_CHARS_MAX, ENDS_CHARS = 1_500, 400
+"""A longer string in a call or a result is usually a file or a log, which the model can read again.
+Only so many characters of its beginning and its end together are searched."""
 JSON_CHARS_MAX = 131_072
 """A longer string is searched as text, also if it is JSON."""
 STRING_CHARS_MAX = 49_152
@@ -70,7 +74,10 @@ _IN_TEXT = re.compile(
     | (?P<phone>\+\d{1,3}(?:[ -]?\d{2,4}){2,5})(?!\w)
     | (?P<path>[A-Za-z]:\\[\w.\\-]*\w
         | (?:~|\.\.?)?/[\w.@+-]++/[\w.@+/-]*\w
-        | [\w.-][\w./-]{0,199}\w\.[A-Za-z][a-z0-9]{0,4}(?![\w/(]|\.\w))
+        | [\w.-]{1,100}+/[\w./-]{0,199}\w\.[A-Za-z][a-z0-9]{0,4}(?![\w/(]|\.\w)
+        | [\w.-]{0,199}\w\.(?:[ch]|[ch]pp|cc|cs|css|csv|cfg|conf|docx?|env|gif|go|gz|html?|ini|ipynb
+            |java|jpe?g|jsonl?|[cm]?[jt]sx?|kt|lock|log|lua|mdx?|mod|pdf|php|png|pptx?|proto|pyi?|rb
+            |rs|rst|sh|sql|svg|swift|tar|tf|toml|tsv|txt|vue|xlsx?|xml|ya?ml|zip)(?![\w/(]|\.\w))
     | (?P<id>\#?[A-Za-z0-9]\w*+(?>[.:-]\w++)*+)
     )""",
     re.ASCII | re.VERBOSE,
@@ -111,6 +118,7 @@ def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
 def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
     """`PartInfo.identifier_tokens`: `count_pair` for each of `find_identifiers`, in two bytes.
     0 stands for a cost that a byte does not hold."""
+    count = cache(count)  # Keys repeat.
     pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
     return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
 
@@ -137,15 +145,17 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
             yield found._replace(is_output=True)
 
 
-def in_text(text: str) -> Iterator[Found]:
+def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
     """The values in a text that their shape shows to be identifiers."""
-    if len(text) > TEXT_CHARS_MAX:
+    if len(text) > chars_max:
         # Without the two words that the cut may have split.
-        half = TEXT_CHARS_MAX // 2
+        half = chars_max // 2
         text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
     taken: set[str] = set()
     for match in _IN_TEXT.finditer(text):
         value, kind = match[0], match.lastgroup or ""
+        if value.isalpha() and not value.isupper():
+            continue
         strength = _id_strength(value) if kind == "id" else CODE if kind == "date" else EXACT
         if strength and len(value) <= VALUE_CHARS_MAX and SIGN not in value:
             yield Found(kind, value, strength, False)
@@ -175,7 +185,7 @@ def _in_json(root: Any) -> Iterator[Found]:
             chars -= min(len(value), JSON_CHARS_MAX)
             value = _decoded(value)
         if type(value) is str:
-            string_chars -= min(len(value), TEXT_CHARS_MAX)
+            string_chars -= min(len(value), WHOLE_CHARS_MAX)
             yield from _in_string(key, value)
         elif type(value) is int and _ID_KEY.search(key) and abs(value) < 10**40:
             yield Found(key, str(value), EXACT, True)
@@ -218,7 +228,7 @@ def _members(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
 
 def _in_string(key: str, text: str) -> Iterator[Found]:
     if not key or len(text) > VALUE_CHARS_MAX or SIGN in text or SIGN in key:
-        yield from in_text(text)
+        yield from in_text(text, WHOLE_CHARS_MAX if len(text) <= WHOLE_CHARS_MAX else ENDS_CHARS)
         return
     found = list(in_text(text))
     if _ID_KEY.search(key) and _TOKEN.fullmatch(text):

@@ -36,12 +36,12 @@ MESSAGE_OVERHEAD_TOKENS = 4
 """The cost of a message in addition to its parts (role and separators)."""
 
 PLACEHOLDER_TOKENS = 72
-"""The cost of a cleared result, revision 1. It is an upper bound for the compact JSON of a result
+"""The cost of a cleared result. It is an upper bound for the compact JSON of a result
 with `PLACEHOLDER_TEXT`, any seq, and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
 cl100k_base, including the AI SDK's longer form (measured: at most 72)."""
 
 FILE_WEIGHT_DIVISOR = 16
-"""The base64 of stored files counts with this share in the size of a window, revision 1. It is
+"""The base64 of stored files counts with this share in the size of a window. It is
 sent, but never kept in memory."""
 
 _json = msgspec.json.Encoder()

@@ -1,4 +1,4 @@
-"""Splits a message into the sentences that may become notes, and weighs them. Revision 1.
+"""Splits a message into the sentences that may become notes, and weighs them.
 
     find_sentences({"type": "text", "text": "Hello! I am allergic to peanuts."}, "user")
     # ["I am allergic to peanuts."]

@@ -21,7 +21,7 @@ Sources = tuple[tuple[str, tuple[int, ...]], ...]
 """The ids of other contexts, each with ascending seqs of its messages."""
 
 MARKER_TOKENS = 64
-"""The cost of a marker with its message overhead, revision 1 (measured with the same ids: at most
+"""The cost of a marker with its message overhead (measured with the same ids: at most
 54 + 4)."""
 
 _json = msgspec.json.Encoder()

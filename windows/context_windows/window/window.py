@@ -187,8 +187,8 @@ class Window:
     """The number of first items that are known to be closed. It includes the unloaded ones."""
     stored_count: int = 0
     """The number of first items that can be read from the database."""
-    evictable_with: tuple[int, ...] = ()
-    """Values of `keep_first` with which the closed items have a unit outside the floor."""
+    has_evictable: bool = False
+    """Whether the closed items are known to have a unit outside the floor of a plain strategy."""
     original_bytes: int = 0
     """An estimate of `original_bytes(recent)`."""
 
@@ -534,7 +534,7 @@ class Window:
     def _note_change(self) -> None:
         """`recent` has changed before its end: forget what was known about its beginning."""
         self.closed_count, self.stored_count = self.unloaded.totals.count, 0
-        self.evictable_with = ()
+        self.has_evictable = False
 
     # --- the stable prefix --------------------------------------------------------------------
 

@@ -511,7 +511,7 @@ class Settings:
     default_policy: str | None = setting(
         None, group=CONTEXTS, low=1, high=256,
         reason="named policy of contexts that set none; if not set, the policy with `default: "
-        "true`, or else `last_n`",
+        "true`, or else `auto`",
     )
     window_items_max: int = 10_000
     """Maximum number of items in a window. It keeps rewrites fast if messages are tiny."""

@@ -72,7 +72,9 @@ from context_node.state.shard.commands import (
     AppendMessages,
     Command,
     Compare,
+    ContextWrite,
     NewerRevision,
+    OlderCompaction,
     PatchMetadataCommand,
     PutConfig,
     command_revision,
@@ -93,6 +95,7 @@ from context_node.storage.databases.rows import Applied, ContextRow
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageError
+from context_windows.compaction.strategies import REVISION
 from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.node")
@@ -505,6 +508,14 @@ class Replica:
                 f"an entry holds a command of revision {revision}, and this node understands"
                 f" {self.revision}"
             )
+        if isinstance(command, ContextWrite):
+            revision = command.rules.compaction_revision
+            # A replica without peers has nobody to differ from.
+            if revision > REVISION or (revision < REVISION and self.has_peers):
+                raise (NewerRevision if revision > REVISION else OlderCompaction)(
+                    f"an entry was proposed under revision {revision} of compaction, and this node"
+                    f" has revision {REVISION}"
+                )
         return command
 
     def note_backlog(self, is_behind: bool) -> None:
@@ -531,6 +542,9 @@ class Replica:
         """Stop this replica because of a defect. Other replicas continue."""
         if isinstance(error, NewerRevision):
             self.fail(f"Shard {self.shard} stopped: {error}. Start this node with a newer version.")
+        elif isinstance(error, OlderCompaction):
+            advice = "Let the older version apply it first, or restore a backup into a new cluster."
+            self.fail(f"Shard {self.shard} stopped: {error}. {advice}")
         else:
             self.fail(f"Shard {self.shard} stopped after an internal fault; see the node's log.")
         self._loop.call_exception_handler(

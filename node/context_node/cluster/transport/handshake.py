@@ -17,8 +17,11 @@ from typing import Annotated
 
 import msgspec
 
+from context_windows.compaction.strategies import REVISION
+
 MAGIC = b"CTXP"
-VERSION = 1
+VERSION = REVISION
+"""Nodes that compact windows differently would apply one log differently, so they never connect."""
 NONCE_BYTES = 32
 BODY_BYTES_MAX = 4096
 NODE_NUMBERS = 1 << 24
@@ -205,7 +208,8 @@ class Handshake:
             raise self._anonymous_rejection("the peer does not speak this protocol")
         if len(start) > len(MAGIC) and start[-1] != VERSION:
             raise self._anonymous_rejection(
-                f"the peer speaks version {start[-1]} of the protocol, this node version {VERSION}"
+                f"the peer speaks version {start[-1]} of the protocol, this node version {VERSION}."
+                " Their releases cannot share a cluster: stop all nodes, and start them with one"
             )
         if len(buffer) < _HEADER_BYTES:
             return None

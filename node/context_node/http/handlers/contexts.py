@@ -51,6 +51,7 @@ from context_node.state.api.requests import (
 )
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView
+from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.errors import InvalidRequest
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -245,7 +246,7 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
     `Forbidden` for the policy of another tenant."""
     strategy = body.strategy
     if strategy is None and body.ref is None and body.recall is not None:
-        strategy = "last_n"
+        strategy = DEFAULT_NAME
     if (strategy is None) == (body.ref is None):
         raise InvalidRequest("policy needs either a strategy or a ref.", field="policy")
     if body.ref is not None:

@@ -51,7 +51,7 @@ Total = Annotated[int, Meta(ge=0, le=2**53)]
 
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The policy for compacting the window: either a `strategy` with its `config` and `recall`,
-    or `ref`, the name of a policy. With `recall`, the strategy is `last_n` by default."""
+    or `ref`, the name of a policy. With `recall`, the strategy is `auto` by default."""
 
     strategy: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
     config: JsonObject | None = None

@@ -48,6 +48,7 @@ from context_node.state.shard.context import (
     LONG_ITEMS,
     Config,
     Context,
+    calibration,
     messages_budget,
     reconfigure,
 )
@@ -240,7 +241,7 @@ class ContextSettings:
         is_recounted |= tools != old_tools and (defers(tools) or defers(old_tools))
         reconfigure(meta, config, state.preamble(config, own), is_recounted)
         plan = state.build_plan(config, messages_budget(meta), self.rules.window_items_max)
-        limits = limits_of(plan, context.window, config.model, config.tokenizer)
+        limits = limits_of(plan, context.window, config.model, config.tokenizer, calibration(meta))
         is_served = limits.match(meta.window.trimmed_for or state.limits(context))
         may_refill = not (is_served or replaces_counts) and meta.status == ACTIVE
         if not (may_refill or is_recounted):

@@ -31,7 +31,13 @@ from context_node.state.apply.rewrites import restored_item
 from context_node.state.apply.switches import pinned_seqs, told_ranges, whole_messages
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import FoundCall, NewHead, Recount, StoredMessage
-from context_node.state.shard.context import LONG_ITEMS, Context, ContextMeta, messages_budget
+from context_node.state.shard.context import (
+    LONG_ITEMS,
+    Context,
+    ContextMeta,
+    calibration,
+    messages_budget,
+)
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.fitting import Fitting
 from context_windows.compaction.limits import limits_of
@@ -180,7 +186,7 @@ class WindowLoader:
         awaits `Replica.load_window` first."""
         past, config = PastWindows(self.histories, replica, context), meta.config
         plan = replica.machine.build_plan(config, messages_budget(meta), self._items_max)
-        limits = limits_of(plan, context.window, config.model, config.tokenizer)
+        limits = limits_of(plan, context.window, config.model, config.tokenizer, calibration(meta))
         present, items = [*map(replace, context.window_extents())], context.window.items_from(0)
         as_stored = partial(_as_stored, items, meta.tree.branch(seq))
         held = await in_thread_if(len(items) > LONG_ITEMS, as_stored)

@@ -40,6 +40,7 @@ from context_node.state.shard.past_windows import (
 from context_node.state.shard.shard_state import not_found
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.limits import Limits
+from context_windows.compaction.lists import without_entries
 from context_windows.compaction.plan import Plan, share
 from context_windows.messages.rewrites import Rewrite
 from context_windows.window.extents import (
@@ -458,7 +459,10 @@ def _with_later(
     window.replace_items(without_tombstones(items))
     if returning:
         returned = [live_item(seq, *messages[seq]) for seq in seqs_in(returning)]
-        window.replace_items(with_returned(window.items, returned))
+        items = window.items
+        for bounds in returning:
+            items = without_entries(items, bounds)
+        window.replace_items(with_returned(items, returned))
     joining = [live_item(seq, *messages[seq]) for seq in seqs_in(later)]
     for item in joining:
         window.join(item)

@@ -56,6 +56,7 @@ from context_node.state.shard.policies import first_config
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.state.shard.sharing import continues_withheld_turn
 from context_windows.compaction.lists import without_entries
+from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
 from context_windows.formats.usage import COUNT_MAX
@@ -347,7 +348,7 @@ def _join(
     window."""
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
-    items_before = window.count
+    items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
     meta.version += 1
     items = _add_messages(state, context, command, former, late)
     _mark_changes(state, context, former, late)
@@ -357,7 +358,10 @@ def _join(
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
     if command.recall is None or position is None or (former is not None and not position):
-        outcome, recalled = compact(window, plan), None
+        # An app may append a question only with its answer, whose call has renewed the cache.
+        is_answered = len(items) > 1 and any(item.role == "assistant" for item in items)
+        arrived = arrival(items[-1], 0 if is_answered else meta.last_message_at_ms, earlier_ms)
+        outcome, recalled = compact(window, plan, arrived), None
     else:
         outcome, recalled = compact_with_recall(context, plan, command.recall, items[position].seq)
         if command.recall.embeddings != "off":

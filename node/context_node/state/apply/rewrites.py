@@ -91,7 +91,8 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
             if type(item) is not RecalledItem or without(item.quoted, gone) == list(item.quoted)
         ]
     before, plan = context.window.items, state.live_plan(context, command.rules.window_items_max)
-    is_relisted = is_summary and plan.strategy.has_list
+    # Under `auto`, a client that writes a summary decides what stays.
+    is_relisted = is_summary and plan.strategy.has_list and not plan.strategy.is_auto
     # The messages of a run may have been evicted, so that its result frees no room.
     size = sum([each.tokens for each in command.replacement])
     may_evict = is_of_run and size <= plan.target(context.window) // 2
@@ -443,7 +444,10 @@ def rebuilt(
     seqs: dict[Item, int] = {
         item: before.seq for before, item in pairwise(items) if type(item) is ListItem
     }
-    window = joined(sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind)))
+    items = sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind))
+    for returned in merged([(item.seq, item.seq) for item in added]) if seqs else ():
+        items = without_entries(items, returned)
+    window = joined(items)
     mark_erased_results(window, added)
     if window.waiting and not context.window.waiting and context.meta.history.hiding:
         window.end_waiting()  # Their results are hidden, and an app must not run them again.

@@ -49,6 +49,8 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     keys_ttl_ms: int = 86_400_000
     """Time after which an idempotency key is forgotten."""
     metadata_bytes_max: int = 16_384
+    compaction_revision: int = 1
+    """The proposer's `strategies.REVISION`. The entries of 0.1 do not name it."""
 
 
 class KeyUse(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -641,6 +643,10 @@ creates."""
 
 SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
 """The revisions of commands that came after the first."""
+
+
+class OlderCompaction(Exception):
+    """The log holds a command that other replicas may have applied by older rules of compaction."""
 
 
 class NewerRevision(Exception):

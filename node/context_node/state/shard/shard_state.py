@@ -22,6 +22,7 @@ from context_node.state.shard.context import (
     ContextMeta,
     KeyRow,
     adopt_preamble,
+    calibration,
     messages_budget,
 )
 from context_node.state.shard.erasures import ERASED_DIGEST
@@ -239,7 +240,9 @@ class ShardState:
         plan, config = context.plan, context.meta.config
         if plan is None or self.follows_newer_policy(context):
             plan = self.live_plan(context, Rules().window_items_max)
-        return limits_of(plan, context.window, config.model, config.tokenizer)
+        return limits_of(
+            plan, context.window, config.model, config.tokenizer, calibration(context.meta)
+        )
 
     def needs_refill(self, context: Context) -> bool:
         """Whether the window has lost messages that the present settings might keep."""

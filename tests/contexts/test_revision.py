@@ -1,0 +1,60 @@
+"""Two builds that compact differently have different revisions, so they never share a log (W5)."""
+
+from hashlib import sha256
+from random import Random
+from typing import Any
+
+import msgspec
+
+from context_node.cluster.transport import handshake
+from context_windows import fit
+from context_windows.compaction.strategies import REVISION
+
+DIGESTS = {2: "1301c0e076fd28d9"}
+"""By revision. Add a line for a new revision, and never change a released one."""
+
+POLICIES: list[Any] = [
+    *("auto", "last_n", "semantic", "manual"),
+    {"strategy": "last_n", "config": {"clear_tool_results": True, "keep_first": 1}},
+    {"strategy": "skip_parts", "config": {"kinds": ["tool"], "identifiers": True}},
+]
+
+
+def conversation(seed: int) -> list[dict[str, Any]]:
+    """Questions, steps and answers of all sizes, with pauses."""
+    draw, messages, minutes = Random(seed).random, list[dict[str, Any]](), 0
+
+    def say(role: str, words_max: int, **more: Any) -> None:
+        nonlocal minutes
+        minutes += 10 if draw() < 0.05 else 0
+        words = (
+            f"src/file{int(draw() * 30)}.py" if draw() < 0.1 else "word."
+            for _ in range(1 + int(draw() ** 3 * words_max))
+        )
+        time = f"2026-01-01T{minutes // 60:02}:{minutes % 60:02}:00Z"
+        messages.append({"role": role, "content": " ".join(words), "inserted_at": time, **more})
+
+    for turn in range(12):
+        say("user", 200)
+        for number in range(int(draw() * 5)):
+            name = ("read", "run", "TodoWrite")[int(draw() * 2.3)]
+            arguments = '{"path": "a.py"}' if name == "read" else "{}"
+            call = {"id": f"c{turn}-{number}", "function": {"name": name, "arguments": arguments}}
+            say("assistant", 20, tool_calls=[{**call, "type": "function"}])
+            say("tool", 900, tool_call_id=call["id"])
+        say("assistant", 200)
+    return messages
+
+
+def test_w5_a_change_of_any_window_needs_a_new_revision() -> None:
+    digest = sha256()
+    for messages in map(conversation, range(4)):
+        for policy in POLICIES:
+            for end in range(5, len(messages), 5):
+                window = fit(messages[:end], model="gpt-4o", budget=2_000, policy=policy)
+                digest.update(msgspec.json.encode(window.messages))
+    assert DIGESTS[REVISION] == digest.hexdigest()[:16], "raise strategies.REVISION"
+
+
+def test_w5_the_handshake_of_nodes_has_the_revision() -> None:
+    assert handshake.VERSION == REVISION

@@ -1,0 +1,71 @@
+"""The order in which the strategy `auto` removes old steps.
+
+A step leaves whole, because an edit needs exact lines, which the head and tail of a file do not
+have. Steps that read or write a file stay longer than searches and the output of commands: nearly
+all text that edits quote comes from them (docs/design/windows.md).
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+
+from context_windows.compaction.requests import Turn, find_turns
+from context_windows.window.items import Item
+from context_windows.window.units import Analysis, Unit
+
+Group = list[Unit]
+"""Units that leave together."""
+
+NEWEST_SHARE = 0.07
+"""The newest steps leave last, whatever they are, up to this share of all that may leave."""
+
+_WITH_FILE = re.compile(
+    rb'"(?:file_?[pP]ath|path|file)":"[^"]{0,300}\.\w{1,10}"|\b(?:sed -n|cat|nl) |Begin Patch'
+)
+"""In the JSON of a call: an argument that names a file, or a command that shows or changes one."""
+SEARCHED_BYTES_MAX = 16_384
+
+
+def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Group]) -> list[Group]:
+    """The units that may leave, the first to go first. A request leaves with its last step.
+    `by_turn` is the order of the other strategies, which also has the summaries."""
+    *earlier, last = map(_groups_of, find_turns(items, analysis))
+    groups = [group for turn in earlier for group in turn]
+    in_turns = {unit for group in (*groups, *last) for unit in group}
+    others = [[unit for unit in group if unit not in in_turns] for group in by_turn]
+    replaced_turns = [group for group in others if len(group) > 1]
+    summaries = [group for group in others if len(group) == 1]
+    return _files_last(items, [*replaced_turns, *groups, *summaries, *last])
+
+
+def is_step(items: Sequence[Item], group: Group) -> bool:
+    """Whether a group ends with an output, which is of little use in parts."""
+    last = items[group[-1].positions[-1]]
+    return last.has_links() or (len(group) > 1 and last.role == "user")
+
+
+def _groups_of(turn: Turn) -> list[Group]:
+    request = [] if turn.request is None else [turn.request]
+    groups = [*turn.steps[:-1], [*request, *(turn.steps[-1] if turn.steps else ())]]
+    return [own for group in groups if (own := [unit for unit in group if not unit.floor])]
+
+
+def _files_last(items: Sequence[Item], groups: list[Group]) -> list[Group]:
+    """If the agent works on files, its other old steps go first."""
+    sizes = [sum([unit.tokens for unit in group]) for group in groups]
+    count, left = len(groups), int(NEWEST_SHARE * sum(sizes))
+    while count and (left := left - sizes[count - 1]) >= 0:
+        count -= 1
+    with_file = [_has_file(items, group) for group in groups[:count]]
+    if not any(with_file):
+        return groups
+    stays = [
+        has_file or not is_step(items, group) or items[group[0].positions[0]].is_question()
+        for has_file, group in zip(with_file, groups, strict=False)
+    ]
+    return [*(groups[at] for at in sorted(range(count), key=stays.__getitem__)), *groups[count:]]
+
+
+def _has_file(items: Sequence[Item], group: Group) -> bool:
+    own = (items[position] for unit in group for position in unit.positions)
+    calls = (item for item in own if item.role == "assistant" and not item.is_plain)
+    return any(_WITH_FILE.search(item.parts_json(), 0, SEARCHED_BYTES_MAX) for item in calls)
