@@ -27,6 +27,9 @@ TOOLS_SHARE = 0.5
 SHORT_REQUEST_CHARS = 200
 """An earlier request up to this length is quoted rather than kept."""
 
+_COMMAND = re.compile(rb"```|Action:|</\w")
+"""In the answer of an agent that has no tool calls."""
+
 _PLAN_TOOL = re.compile(
     r"todo_?write|(?:write|update|set|manage)_?(?:todo|plan)|exit_?plan|task_?(?:list|tracker)"
     r"|^(?:todo_?list|todos?|plan|planning)$",
@@ -89,10 +92,9 @@ class KeptUnits:
             elif len(turn.text) > max(SHORT_REQUEST_CHARS, sum(map(len, later))):
                 self._keep([turn.request, *self._last_step(turn)], TASK_SHARE)
             later.add(turn.text)
-        if requests and (first := requests[0]).request and self._may_have_bare_outputs(turns):
-            is_early = self.items[first.request.positions[0]].seq <= OPENING_MAX
-            if is_early and len(first.text) > SHORT_REQUEST_CHARS:
-                self._keep([first.request, *self._last_step(first)], TASK_SHARE)
+        first = requests[0].request if requests and self._has_bare_outputs(turns) else None
+        if first and self.items[first.positions[0]].seq <= OPENING_MAX:
+            self._keep([first, *self._last_step(requests[0])], TASK_SHARE)
 
     def keep_plans(self) -> None:
         """Keep the newest call of each tool for plans, and then the newest single items."""
@@ -107,14 +109,19 @@ class KeptUnits:
                 elif _ITEM_TOOL.search(name):
                     single_items.append((unit, call_id))
         for unit, call_id in (*plans, *single_items):
-            if self._keep([unit], share_max, [call_id]):
+            # The newest step is in the floor anyway, and must be cut if it is too large.
+            fits = not unit.floor or self._least_share(unit, [call_id]) <= PLANS_SHARE
+            if fits and self._keep([unit], share_max, [call_id]):
                 self.analysis.whole_calls.add(call_id)
 
-    def _may_have_bare_outputs(self, turns: Sequence[Turn]) -> bool:
+    def _has_bare_outputs(self, turns: Sequence[Turn]) -> bool:
         """Some agents get the outputs of their commands as user messages without any mark. Then all
         outputs look like requests, and the first one is the task."""
         steps = [step for turn in turns for step in turn.steps]
-        return not any(len(step) > 1 or len(step[0].positions) > 1 for step in steps)
+        if any(len(step) > 1 or len(step[0].positions) > 1 for step in steps):
+            return False
+        bodies = (self.items[step[0].positions[0]].body for step in steps)
+        return 4 * sum([bool(_COMMAND.search(body)) for body in bodies]) > 3 * len(steps)
 
     def _last_step(self, turn: Turn) -> list[Unit]:
         return turn.steps[-1] if turn.steps else []

@@ -30,6 +30,7 @@ from context_windows.window.lists import (
     LINE_TOKENS,
     NOTES_HEADING_TOKENS,
     QUOTE,
+    QUOTES_END,
     ListEntry,
     list_tokens,
     token_bound,
@@ -172,8 +173,9 @@ def _position(
 
 def _new_quotes(gone: Sequence[MessageItem]) -> Iterator[ListEntry]:
     """An entry for each text that the user has written in these messages."""
-    for item, part, text in typed_texts(gone):
-        if SIGN not in text:
+    for item, part, typed, is_certain in typed_texts(gone):
+        if is_certain and SIGN not in typed:
+            text = typed.replace(QUOTES_END, f"({QUOTES_END[1:-1]})")
             cost = token_bound(text)
             # Otherwise the part's cost is a client's, or was set to 0 by a provider's summary.
             if item.parts[part].tokens and (item.counts or _has_own_count(item)):

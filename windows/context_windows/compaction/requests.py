@@ -13,10 +13,10 @@ version of Python gives the same result.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise, takewhile
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,7 @@ from context_windows.window.synthetic_items import ListItem
 from context_windows.window.units import Analysis, Unit
 
 _ASKING_TOOL = re.compile(
-    r"attempt_completion|plan_mode_respon|ask_?(?:followup|user|human)|request_user_input",
+    r"attempt_completion|plan_mode_respon|(?<![a-z])ask_?(?:followup|user|human)|request_user_input",
     re.ASCII | re.IGNORECASE,
 )
 """The tools whose results a user writes: those of Cline, Roo Code, Claude Code and Codex."""
@@ -35,7 +35,7 @@ _FROM_APP = re.compile(
     r"\s*+(?:<(?:returncode|output|observation|warning|error|tool[_-]|function_|system[_-]|bash-"
     r"|(?:local-)?command-(?!args)|task-notification|environment_|turn_aborted|\w{1,20}_notification)"
     r"|\[(?:system\]|error\]|request interrupted|[^\]\n]{1,200}+\] result:)"
-    r"|(?:observation|output|result|tool result|execution logs|call id):"
+    r"|(?:observation|tool result|execution logs|call id):|(?:output|result):\n"
     r"|[^\n]{0,40}<command>|# agents\.md instructions|base directory for this skill:"
     r"|caveat: the messages below)",
     re.ASCII | re.IGNORECASE,
@@ -46,12 +46,18 @@ _TYPED_TAGS = ("task", "feedback", "answer", "user_message", "user_query", "comm
 """Apps put what the user has typed into these tags."""
 _NEW_TASK = "New task:\n"
 """smolagents joins this to the last output."""
-_REMINDER_END = "</system-reminder>"
+_REMINDER, _REMINDER_END = "<system-reminder>", "</system-reminder>"
+_RESULT_HEADER = re.compile(r"\[[^\]\n]{1,200}+\] Result:\s*+")
+"""Cline sends this as a text of its own before the text of a result."""
+_REFUSAL, _REASON = "The user doesn't want to proceed", "the user said:\n"
+"""Claude Code's result for a call that the user has refused, and what introduces the reason."""
+_DENIAL = "The user denied this operation"
+"""The same in Cline and Roo Code."""
 
 OPENING_MAX, OPENING_QUESTIONS_MAX = 16, 6
 """The number of first messages in which an opening ends, and of user messages before any answer."""
 ACKNOWLEDGMENT_CHARS_MAX, CONTEXT_CHARS_MIN = 120, 200
-_ACKNOWLEDGMENT = re.compile(r"ok|understood", re.ASCII | re.IGNORECASE)
+_ACKNOWLEDGMENT = re.compile(r"(?:ok|understood)[^?]*+", re.ASCII | re.IGNORECASE)
 
 
 @dataclass(slots=True)
@@ -66,6 +72,17 @@ class Turn:
     """Each is a unit of the model, with the outputs that follow it as user messages."""
 
 
+class Typed(NamedTuple):
+    """A text that a user has written."""
+
+    item: MessageItem
+    part: int
+    text: str
+    is_certain: bool
+    """False if a file or a web page in an output could look the same. Such a text is never quoted,
+    which would give it the user's authority."""
+
+
 def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
     """All turns, the oldest first. They have no summaries, and no system prompt."""
     turns = [Turn(None)]
@@ -74,7 +91,7 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
         if type(first) is not MessageItem or first.is_prompt:
             continue
         own = [items[position] for position in unit.positions]
-        if text := "\n".join([text for _, _, text in typed_texts(own)]):
+        if text := "\n".join([typed.text for typed in typed_texts(own)]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
             turns[-1].steps[-1].append(unit)
@@ -101,7 +118,7 @@ def find_opening(items: Sequence[Item]) -> list[MessageItem]:
     for at, (given, answer) in enumerate(pairwise(said), start=2):
         if given.is_question() and answer.role == "assistant" and answer.is_plain:
             text = _whole_text(answer) if answer.tokens <= ACKNOWLEDGMENT_CHARS_MAX else ""
-            is_fixed = len(text) <= ACKNOWLEDGMENT_CHARS_MAX and _ACKNOWLEDGMENT.match(text)
+            is_fixed = len(text) <= ACKNOWLEDGMENT_CHARS_MAX and _ACKNOWLEDGMENT.fullmatch(text)
             if is_fixed and len(_whole_text(given)) >= CONTEXT_CHARS_MIN:
                 count = at
     return said[:count]
@@ -111,43 +128,66 @@ def _whole_text(item: MessageItem) -> str:
     return _text_in(msgspec.json.decode(item.original)["parts"])
 
 
-def typed_texts(items: Sequence[Item]) -> Iterator[tuple[MessageItem, int, str]]:
-    """What a user has written in these items: each text with its item and the position of its part.
-    A result counts only if its call is among the items."""
+def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
+    """What a user has written in these items. The reply to a question of the model counts only if
+    its call is among them."""
     asking = set[str]()
     for item in items:
         if type(item) is not MessageItem or (item.is_plain and item.role != "user"):
             continue
-        found = []
-        for position, info in enumerate(item.parts):
-            if info.kind in (CALL, CALL_AND_RESULT) and _ASKING_TOOL.search(info.name):
-                asking.add(info.call_id)
-            is_reply = info.kind in (RESULT, CALL_AND_RESULT) and info.call_id in asking
-            if is_reply or (info.kind == TEXT and item.role == "user"):
-                found.append(position)
-        parts = msgspec.json.decode(item.original)["parts"] if found else ()
-        for position in found:
-            is_text = item.parts[position].kind == TEXT
-            whole = parts[position]["text"] if is_text else _text_in(stored_output(parts[position]))
-            if text := _typed_part(whole, is_reply=not is_text):
-                yield item, position, text
+        calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
+        asking.update(info.call_id for info in calls if _ASKING_TOOL.search(info.name))
+        has_text = item.role == "user" and any(info.kind == TEXT for info in item.parts)
+        has_reply = any(info.kind != CALL and info.call_id in asking for info in item.parts)
+        if has_text or has_reply or b'"The user d' in item.original:
+            yield from _typed_in(item, asking)
 
 
-def _typed_part(text: str, *, is_reply: bool) -> str:
-    """The part of a text that a user has written; empty if an app has written all of it."""
-    is_from_app = _FROM_APP.match(text)
-    if not (is_from_app or is_reply):
-        return text.strip(" \t\r\n")
-    if text.lstrip(" \n").startswith("<system-reminder>"):
-        rest = text.rpartition(_REMINDER_END)[2]
-        return "" if _FROM_APP.match(rest) else rest.strip(" \t\r\n")
-    # Other outputs may show such a tag too, for instance in a file.
-    if is_reply or _ASKING_TOOL.search(text[:80]) or "<command-name>" in text[:200]:
-        for tag in _TYPED_TAGS:
-            inside, is_closed, _ = text.partition(f"<{tag}>")[2].partition(f"</{tag}>")
-            if is_closed:
-                return inside.strip(" \t\r\n")
-    return (text if is_reply else text.partition(_NEW_TASK)[2]).strip(" \t\r\n")
+def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
+    header = ""
+    for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
+        info, text, is_certain = item.parts[position], "", True
+        if info.kind == TEXT and item.role == "user":
+            text, is_certain = _typed_as_text(header + part["text"])
+            header = part["text"] if _RESULT_HEADER.fullmatch(part["text"]) else ""
+        elif info.kind in (RESULT, CALL_AND_RESULT):
+            output = _text_in(stored_output(part))
+            if info.call_id in asking:
+                text = _in_tags(output) or output
+            else:
+                text, is_certain = _reason_in(output), part.get("is_error") is True
+        if text := text.strip(" \t\r\n"):
+            yield Typed(item, position, text, is_certain)
+
+
+def _typed_as_text(text: str) -> tuple[str, bool]:
+    """The part of a user's message that no app has written, and whether that is certain."""
+    if not _FROM_APP.match(text):
+        return text, True
+    if text.lstrip(" \n").startswith(_REMINDER):
+        rest = "".join([each.rpartition(_REMINDER_END)[2] for each in text.split(_REMINDER)])
+        return "" if _FROM_APP.match(rest) else rest, True
+    if text.startswith("<command-"):
+        return _in_tags(text), True
+    if header := _RESULT_HEADER.match(text):
+        is_reply = _ASKING_TOOL.match(text, 1)
+        return (_in_tags(text), True) if is_reply else (_reason_in(text[header.end() :]), False)
+    return text.partition(_NEW_TASK)[2], False
+
+
+def _reason_in(output: str) -> str:
+    """Why the user has refused a call, if the output says so."""
+    if output.startswith(_REFUSAL):
+        return output.partition(_REASON)[2]
+    return _in_tags(output) if output.startswith(_DENIAL) else ""
+
+
+def _in_tags(text: str) -> str:
+    for tag in _TYPED_TAGS:
+        inside, is_closed, _ = text.partition(f"<{tag}>")[2].partition(f"</{tag}>")
+        if is_closed:
+            return inside
+    return ""
 
 
 def _text_in(output: Any) -> str:
