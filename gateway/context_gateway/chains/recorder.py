@@ -73,7 +73,7 @@ class Recorder:
         self._writers = WeakValueDictionary[str, asyncio.Semaphore]()
         """By the id of a key."""
         self._running: dict[str, asyncio.Event] = {}
-        """By the newest turn of a recording in progress, the event of its end."""
+        """By the newest turn and answers of a recording in progress, the event of its end."""
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
         """Begin to record the chat of the running request."""
@@ -113,9 +113,10 @@ class Recorder:
             self.report(tenant, chat.bill)
             return self._metrics.recordings.labels("skipped").inc()
         # The previous turn of this chat, or another try with the same answer, may still be running.
-        turns = answered.turn_fields(2)
-        earlier = [self._running[turn] for turn in turns if turn in self._running]
-        ended = self._running[turns[-1]] = asyncio.Event()
+        turns, pairs = answered.turn_fields(2), answered.answer_pairs()
+        earlier = [self._running[name] for name in (*turns, *pairs) if name in self._running]
+        own, ended = (turns[-1], pairs[-1]), asyncio.Event()
+        self._running |= dict.fromkeys(own, ended)
         is_billed = False
         try:
             for each in earlier:
@@ -130,8 +131,9 @@ class Recorder:
             self._fail(error.message)
         finally:
             ended.set()
-            if self._running.get(turns[-1]) is ended:
-                del self._running[turns[-1]]
+            for name in own:
+                if self._running.get(name) is ended:
+                    del self._running[name]
         if not is_billed:
             self.report(tenant, chat.bill)
 

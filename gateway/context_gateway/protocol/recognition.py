@@ -109,6 +109,12 @@ class History:
         digests = ("".join(self._digests[start:end]).encode() for start, end in turns)
         return [TURN_PREFIX + self.hasher.short(each) for each in digests]
 
+    def answer_pairs(self) -> list[str]:
+        """A hash for each of the last two pairs of neighbouring answers, the older first. They stay
+        the same when an app rewrites the question between them."""
+        answers = [self._digests[end - 1] for end in self.answer_ends[-3:]]
+        return [first + second for first, second in pairwise(answers)]
+
     def opening(self) -> str | None:
         """The fingerprint of the second answer, if there is one. Many chats share a first turn."""
         if len(self.answer_ends) < 2:
