@@ -160,8 +160,8 @@ def _position(
     items: Sequence[Item], analysis: Analysis, entries: Sequence[ListEntry]
 ) -> int | None:
     """After the system messages and the first messages, which thus stay in a prompt cache, but
-    before a kept request that is newer than a quote. None if nothing follows those messages."""
-    quoted = min([entry.seq for entry in entries if entry.key == QUOTE], default=None)
+    before a kept request that is newer than all quotes. None if nothing follows those messages."""
+    quoted = max([entry.seq for entry in entries if entry.key == QUOTE], default=None)
     for position, item in enumerate(items):
         if type(item) is RecalledItem or not item.is_plain:
             return position
