@@ -21,7 +21,7 @@ from support.nodes.processes import run_command
 pytestmark = pytest.mark.slow
 
 PATH = "/v1/contexts/run"
-POLICY = {"strategy": "agent", "config": {"compress": "toon"}, "recall": {"when": "always"}}
+POLICY = {"strategy": "auto", "config": {"compress": "toon"}, "recall": {"when": "always"}}
 
 
 async def take_steps(api: Api, numbers: range) -> Any:
@@ -52,13 +52,10 @@ def test_b3_h8_lists_and_compressed_results_are_restored_and_erased(
             task = {"message": {"role": "user", "content": "Refund."}}
             assert (await old_api.call("POST", f"{PATH}/messages", task)).status < 300
             window = await take_steps(old_api, range(100, 115))
-            # The first step stays with its interrupted request, so its order needs no entry.
-            listed, step = window["messages"][1], window["messages"][2:4]
-            assert "ORD-100" in str(step)
-            assert "order_id: ORD-101, ORD-102" in listed["parts"][0]["text"]
+            assert "order_id: ORD-100, ORD-101" in window["messages"][0]["parts"][0]["text"]
             ranges = (await old_api.get(f"{PATH}/context?explain=true")).json["explanation"]
             first = next(each for each in ranges if "identifiers" in each)
-            assert first["identifiers"][0] == "ORD-101" and ranges[-1]["saved_tokens"]
+            assert first["identifiers"][0] == "ORD-100" and ranges[-1]["saved_tokens"]
             await old.archived()
             destination = folder(tmp_path / "backups")
             manifest = await back_up(old.service, destination)
@@ -83,6 +80,6 @@ def test_b3_h8_lists_and_compressed_results_are_restored_and_erased(
                 return not await rows_with(dsn, "ORD-101")
 
             await until(is_gone)
-            assert "order_id: ORD-102" in str(await take_steps(old_api, range(0)))
+            assert "order_id: ORD-100, ORD-102" in str(await take_steps(old_api, range(0)))
 
     run(check())

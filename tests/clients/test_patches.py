@@ -71,7 +71,8 @@ def test_w8_an_app_may_change_its_windows(
 
             (response,) = wire.responses
             assert window.appended is not None and window.appended.seq == number + 1
-            assert len(json.dumps(response)) < 2_200
+            # Claude's cache marks move in the last three messages.
+            assert len(json.dumps(response)) < (4_200 if format == "anthropic" else 2_200)
             assert window.body == whole.context(chat.id).window(format).body
             spoil(window.body)
             spoil(own.window(format).body)

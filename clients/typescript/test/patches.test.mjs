@@ -42,7 +42,8 @@ for (const format of /** @type {const} */ (["openai-responses", "anthropic", "ge
       const { appended, ...window } = await chat.step(format, said(number));
 
       assert.deepEqual([appended.seq, sizes.length], [number + 1, 1]);
-      assert.ok(Number(sizes[0]) < 2000);
+      // Claude's cache marks move in the last three messages.
+      assert.ok(Number(sizes[0]) < (format === "anthropic" ? 4000 : 2000));
       assert.deepEqual(window, await whole.context(chat.id).window(format));
       spoil(window);
       spoil(await chat.window(format));

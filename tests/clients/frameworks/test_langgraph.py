@@ -177,7 +177,9 @@ def turns(count: int) -> list[BaseMessage]:
 def test_evicted_messages_return_when_the_graph_goes_back(store: Store, chat_id: str) -> None:
     window, messages = ContextStoreWindow(store, budget=200), turns(600)
     kept = trimmed(window, chat_id, messages[:-1])
-    assert 1 < len(kept) < 30 and kept == messages[-1 - len(kept) : -1]
+    quotes, *newest = kept
+    assert 1 < len(newest) < 30 and newest == messages[-1 - len(newest) : -1]
+    assert "Past messages" in quotes.content
 
     edited = [*messages[:4], HumanMessage("Or rather this.", id=messages[4].id)]
     assert trimmed(window, chat_id, edited) == edited

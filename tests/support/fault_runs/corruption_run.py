@@ -215,8 +215,11 @@ class _ClusterRun:
             for chat, texts in self._acknowledged.items():
                 assert message_texts(await history(node.service, chat)) == texts
                 window = await node.service.windows.window(chat, ReadWindow())
-                shown = message_texts(msgspec.json.decode(window.body or b"")["messages"])
-                assert shown == texts[-len(shown) :]
+                messages = [
+                    m for m in msgspec.json.decode(window.body or b"")["messages"] if m["seq"]
+                ]
+                assert messages[-1]["seq"] == len(texts)
+                assert message_texts(messages) == [texts[each["seq"] - 1] for each in messages]
         except ApiError as error:
             assert isinstance(error, Unavailable), error
             return False
