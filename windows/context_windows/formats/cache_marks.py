@@ -184,7 +184,9 @@ def with_marks(
             mark(len(marked) - 3, 0)
     if roles[-1:] == [USER] and not has_apps:
         for at in reversed(range(len(marked))[-3:-1]):
-            if count_marks(marked[at]) or mark(at, 0):
+            # A mark would turn the text of OpenAI's result into a list, and the next request back.
+            is_result = provider == OPENAI and _is_result(marked[at])
+            if count_marks(marked[at]) or (not is_result and mark(at, 0)):
                 break
     return marked, after
 
@@ -193,8 +195,12 @@ def _role(element: Element) -> str:
     name = element.get("role") or element.get("type") or ""
     if name in (SYSTEM, "developer"):
         return SYSTEM
-    is_user = name in (USER, "human", "tool") or name.endswith("_output")
-    return USER if is_user else ASSISTANT
+    return USER if name in (USER, "human") or _is_result(element) else ASSISTANT
+
+
+def _is_result(element: Element) -> bool:
+    name = element.get("role") or element.get("type") or ""
+    return name == "tool" or name.endswith("_output")
 
 
 def _holder(element: Element) -> tuple[Element, str]:
