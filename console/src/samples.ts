@@ -40,7 +40,11 @@ const SOURCE = Array.from(
 export const SAMPLES: Sample[] = [
   {
     id: "sample-trip",
-    settings: { token_budget: 300, metadata: { title: "A trip to Lisbon", user: "ana" } },
+    settings: {
+      token_budget: 300,
+      metadata: { title: "A trip to Lisbon", user: "ana" },
+      policy: { strategy: "last_n" },
+    },
     messages: [
       { role: "system", content: "You help travellers. Be brief and friendly." },
       user("Hi! I fly to Lisbon on 3 May. My booking number is **LX-4471**."),
