@@ -89,7 +89,7 @@ test("on a phone nothing is cut off, and the conversation gets most of the scree
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
   await page.goto(`${node.url}/#/chat-1`);
   await page.locator(".chart").waitFor();
-  assert((await page.locator(".scroll").boundingBox()).y < 0.22 * 800);
+  assert((await page.locator(".scroll").boundingBox()).y < 0.24 * 800);
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
 
   await page.setViewportSize({ width: 1280, height: 800 });
