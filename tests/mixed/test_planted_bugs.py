@@ -46,13 +46,13 @@ BUGS = {
         "extents",
     ),
     "messages that return after an erasure keep the counts of an earlier model": Bug(
-        "W1", 5, "(type(item) is MessageItem and item.seq <= recounted_seq)", "False"
+        "W1", 27, "(type(item) is MessageItem and item.seq <= recounted_seq)", "False"
     ),
     "messages that return by a pin or a rebuild keep the counts of an earlier model": Bug(
-        "W1", 1, "recount=recounts.get(row.seq)", "recount=None"
+        "W1", 2, "recount=recounts.get(row.seq)", "recount=None"
     ),
     "a fork forgets the summaries of a provider": Bug(
-        "H8", 63, "seq for seq in history.provider_summaries if seq in branch", "()"
+        "H8", 23, "seq for seq in history.provider_summaries if seq in branch", "()"
     ),
     "a recalled block survives an erasure": Bug(
         "H8",
@@ -65,7 +65,7 @@ BUGS = {
     ),
     "a window does not grow back": Bug(
         "W12",
-        1,
+        2,
         "        if needs_refill:\n            with",
         "        if False:\n            with",
     ),
