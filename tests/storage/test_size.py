@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
-from context_node.state.api.requests import Append
+from context_node.state.api.requests import Append, PolicyChoice, PutContext
 from context_windows.messages.dictionary import DICTIONARY
 from support.api.service_calls import message
 from support.nodes.in_process import life, run
@@ -32,7 +32,9 @@ def shard_bytes(folder: Path) -> int:
     return sum(path.stat().st_size for path in folder.glob("state/00000-*"))
 
 
-def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_index: bool) -> float:
+def stored_per_byte(
+    folder: Path, texts: Iterator[str], rounds: int, *, has_index: bool, strategy: str = "auto"
+) -> float:
     """The size of a shard's database and WAL for each byte sent in single appends with keys. The
     contexts take turns, so all rows go into the middle of their tables."""
     rng = random.Random(1)
@@ -43,13 +45,17 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
         text, key = next(texts), rng.randbytes(16).hex()
         named = {"id": str(uuid.UUID(bytes=rng.randbytes(16)))} if rng.random() < 0.5 else {}
         sent += len(json.dumps({"role": "user", "content": text, **named}))
-        return Append([message(text, **named)], key=key, create=True)
+        return Append([message(text, **named)], key=key)
 
     async def fill() -> None:
         nonlocal stored
         node = await life(
             folder, shards=1, maintenance=ONLY_WHEN_ASKED, search_index=has_index
         ).start()
+        for n in range(30):
+            await node.service.writes.put_context(
+                f"c{n}", PutContext(policy=PolicyChoice(strategy))
+            )
         for _ in range(rounds):
             await asyncio.gather(
                 *(node.service.appends.append(f"c{n}", request()) for n in range(30))
@@ -64,13 +70,16 @@ def stored_per_byte(folder: Path, texts: Iterator[str], rounds: int, *, has_inde
 
 
 @pytest.mark.slow
-def test_without_the_search_index_messages_take_at_most_1_2_times_their_size(
-    tmp_path: Path,
+@pytest.mark.parametrize(("strategy", "times"), [("last_n", 1.2), ("auto", 1.6)])
+def test_without_the_search_index_messages_take_little_more_than_their_size(
+    tmp_path: Path, strategy: str, times: float
 ) -> None:
+    """Each compaction stores its window, so that past windows can be read. Under `auto` that
+    includes the quotes of the user. This is its worst case: every message is the user's."""
     rng = random.Random(1)
     words = made_up_words(rng, 20_000)
     texts = (" ".join(rng.choices(words, k=rng.randint(17, 183))) for _ in repeat(None))
-    assert stored_per_byte(tmp_path, texts, 100, has_index=False) <= 1.2
+    assert stored_per_byte(tmp_path, texts, 100, has_index=False, strategy=strategy) <= times
 
 
 @pytest.mark.slow
