@@ -61,6 +61,19 @@ DATA_CHARS_MIN: Final = 32
 DEPTH_MAX: Final = 64
 """Deeper values stay text. JSON in a string has no other limit."""
 
+_TEXT_TYPES = ("text", "input_text", "output_text")
+_SCREENSHOT_TYPES = ("computer_screenshot", "input_image")
+"""OpenAI's computer tool returns one such block, without a list around it."""
+_OPTION_FIELDS = frozenset(
+    {
+        *("type", "annotations", "citations", "logprobs", "cache_control", "extras", "bedrock"),
+        *("prompt_cache_breakpoint", "providerOptions", "providerMetadata", "meta", "_meta"),
+    }
+)
+"""The fields that SDKs put on any content block."""
+_TEXT_FIELDS = _OPTION_FIELDS | {"text"}
+_LINK_FIELDS = _OPTION_FIELDS | {"url", "filename", "detail", "source_type", *MIME_FIELDS}
+
 _BEGINNINGS = (*IMAGE_STARTS, PDF_START)
 _HINTS = [
     (letter, [hint for hint in (";base64,", *MIME_FIELDS, *_BEGINNINGS) if letter in hint])
@@ -91,10 +104,8 @@ def contents(result: Piece) -> str | list[Piece]:
         return value if value and not value.isspace() else NO_OUTPUT
     if value is None or value in ([], {}):
         return NO_OUTPUT
-    if _is_content(value):
-        value = [value]  # as OpenAI has the screenshot of a computer
-    if isinstance(value, list) and all(map(_is_content, value)):
-        pieces = [made for part in value for made in _content(part, result)]
+    if blocks := _content_blocks(result):
+        pieces = [made for block in blocks for made in _content(block, result)]
     else:
         pieces = _output_pieces(value, result)
     if all(piece.kind == TEXT for piece in pieces):
@@ -145,17 +156,47 @@ def _is_whole(file: re.Match[str]) -> bool:
     return len(file[1]) % 4 == 0 and not file.string.startswith(("..", "…", "["), file.end())
 
 
-def _is_content(part: Any) -> bool:
-    """Whether a value is a text or a file in the shape of an SDK. Ordinary JSON has such types too,
-    as in a list of files."""
-    if not isinstance(part, dict) or not isinstance(part.get("type"), str):
+def _content_blocks(result: Piece) -> list[Part]:
+    """The content blocks that make up a result. Empty if its output is data.
+
+    A tool's own JSON can look like a block, as `{"type": "ticket", "text": "…", "id": 4711}` does.
+    Reading it as one would lose its other fields. So the format decides where it can. Where it
+    cannot, a list counts as blocks only if that loses nothing.
+    """
+    value, output = result.value, result.part.get("output")
+    declared = output.get("type") if isinstance(output, dict) and output is not value else None
+    if declared in ("json", "error-json"):
+        return []
+    if isinstance(value, dict):
+        is_screenshot = value.get("type") in _SCREENSHOT_TYPES and _is_block(value)
+        return [value] if is_screenshot else []
+    if not isinstance(value, list) or not all(map(_is_block, value)):
+        return []
+    is_declared = declared == "content" or result.part.get("content") is value
+    return value if is_declared or all(map(_has_only_block_fields, value)) else []
+
+
+def _is_block(value: Any) -> bool:
+    """Whether a value has the type and the content of a text or a file in some SDK."""
+    if not isinstance(value, dict) or not isinstance(value.get("type"), str):
         return False
-    if isinstance(part.get("text"), str):
-        return True
-    media = parse_media(_typed(part))
+    if isinstance(value.get("text"), str):
+        return value["type"] in _TEXT_TYPES
+    media = parse_media(_typed(value))
     if media is None:
-        return is_empty_file(_typed(part))
-    return not (part["type"] == "file" and media.url and not media.mime)
+        return is_empty_file(_typed(value))
+    # A directory listing has entries of the type `file` too.
+    return not (value["type"] == "file" and media.url and not media.mime)
+
+
+def _has_only_block_fields(block: Part) -> bool:
+    given = {name for name, value in block.items() if value is not None}
+    if str(block.get("id")).startswith("lc_"):  # LangChain numbers its blocks.
+        given.remove("id")
+    if "text" in given:
+        return given <= _TEXT_FIELDS
+    # A file that is inline, or in a field that only an SDK has, cannot be a tool's own data.
+    return "url" not in given or str(block["url"]).startswith("data:") or given <= _LINK_FIELDS
 
 
 def _content(part: Part, result: Piece) -> list[Piece]:
@@ -329,7 +370,8 @@ def _note(file: Mapping[str, Any]) -> dict[str, Any]:
 def _joined(output: Any) -> str | None:
     """Blocks of text as one text, which every format takes as a result. None for all else."""
     blocks = output if type(output) is list else [output]
-    if all(type(each) is dict and each.get("type") == "text" for each in blocks):
+    is_text = all(type(each) is dict and each.get("type") == "text" for each in blocks)
+    if is_text and all(map(_has_only_block_fields, blocks)):
         texts = [each.get("text") for each in blocks]
         return "\n".join(texts) if all(type(text) is str for text in texts) else None
     return None
