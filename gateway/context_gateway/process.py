@@ -165,6 +165,7 @@ def gateway(
         options["drain_s"] = 0
     own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
+    logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # Its warnings quote users' files.
     options["secret"] = _secret(secret_file) if options["url"] else b""
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -11,7 +11,6 @@ decoded. The libraries are imported at their first use, because most nodes never
 """
 
 import io
-import logging
 import math
 import time
 from base64 import b64decode
@@ -150,9 +149,6 @@ MEASURES_MAX: Final = 16_384
 """Number of files whose measures are kept. A window is read again after each append."""
 
 _measures: dict[bytes, int] = {}
-
-# Its warnings about a damaged file quote the content.
-logging.getLogger("pypdf").setLevel(logging.CRITICAL)
 
 
 def measure_content(content: bytes, count_text_file: Callable[[bytes], int]) -> Measures:

@@ -82,3 +82,4 @@ def configure_logging(
     root.setLevel(level.upper())
     # aiohttp's access log has another format. The setting access_log controls ours.
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
+    logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # Its warnings quote users' files.
