@@ -286,7 +286,7 @@ def _recount(
     beside = add_sent_beside(counts, message, tokenizer, model)
     if deferred:
         add_loaded_tools(counts, beside, parts, deferred)
-    cuts = count_cuts(tokenizer, parts, counts, counts, beside, model)
+    cuts = count_cuts(tokenizer, item.role, parts, counts, counts, beside, model)
     bare = count_bare(tokenizer, parts, beside, model)
     is_same = type(item) is MessageItem and recounted(item.parts, counts, cuts, bare) == item.parts
     if is_same and not is_given and not is_recounted:

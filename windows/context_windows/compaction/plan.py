@@ -417,7 +417,8 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
     The newest and the waiting units are cut if they pass the target. The question, and then the
     first messages, are cut with them only if the floor does not fit otherwise, or if they would
     leave those less than half of the target. If the strategy `keeps_question`, the first messages
-    give up what the question needs.
+    give up what the question needs. A question that the user has just asked loses only what the
+    budget requires, unless that is most of it anyway.
     """
     if window.tokens <= plan.budget:
         return None
@@ -438,11 +439,13 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
         stages = stages[: 2 if first and not asked else 1]
     elif tokens <= room:
         stages = stages[: sum([unit.tokens for unit in floor if unit not in first]) > target]
+    is_just_asked = last_user in analysis.newest and bool(asked or not first) and tokens <= 2 * room
     for whole in stages:
         kept = sum([unit.tokens for unit in floor if unit in whole])
         if kept <= room - target // 2:
             positions = [each for unit in floor if unit not in whole for each in unit.positions]
-            most = room - kept if whole is asked else max(target - kept, target // 2)
+            may_fill = whole is asked or (is_just_asked and last_user not in whole)
+            most = room - kept if may_fill else max(target - kept, target // 2)
             cuts = shorten(window.items, positions, most, analysis.whole_calls)
             if cuts.depths and kept + cuts.tokens <= room:
                 return cuts

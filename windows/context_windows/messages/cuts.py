@@ -39,6 +39,12 @@ WHOLE_TOKENS_MAX = 128
 KEPT_PERCENT = 60
 """Above 50, so that a cut to a target normally ends above half of it."""
 
+LIGHT_PERCENTS = (97, 90, 75)
+"""A user's long text has these depths before the usual ones, so that a question that is slightly
+too long loses only a little."""
+LIGHT_CHARS_MIN = 3_000
+"""In a shorter text, the lightest cut would remove less than its marker adds."""
+
 KEPT_CHARS_MIN = 64
 FIELDS_MAX = 32
 """An object with at most this many members keeps them all, as a tool's schema may require them."""
@@ -97,10 +103,25 @@ def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
         yield cutter.cut(text, chars)
 
 
-def cut_part(part: Mapping[str, Any], depth: int, seq: int) -> Mapping[str, Any]:
-    """The part of message `seq` at a depth of `all_cuts`, from 1."""
+def light_cuts(part: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """For each of `LIGHT_PERCENTS`, the text that the cut removes and the marker that replaces it.
+    Empty unless the part is a long text."""
+    text = part["text"] if part_kind(part) == TEXT else ""
+    if len(text) < LIGHT_CHARS_MIN or SIGN in text:
+        return []
+    cutter = _Cutter(COSTLY_SEQ, has_media=False)
+    removed = [text[chars // 2 : -(chars // 2)] for chars in _light_chars(text)]
+    return [(each, f"\n{cutter.marker(len(each), 'characters')}\n") for each in removed]
+
+
+def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> Mapping[str, Any]:
+    """The part of message `seq`, cut to a depth from 1 on. `depths` is the number of depths that
+    were counted for the part, which shows whether `light_cuts` come before `all_cuts`."""
     content = _content(part)
-    return _with_content(part, content, _kept_chars(content)[depth - 1], seq)
+    kept = _kept_chars(content)
+    if depths > len(kept):
+        kept = [*_light_chars(part["text"]), *kept]
+    return _with_content(part, content, kept[depth - 1], seq)
 
 
 def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:
@@ -158,6 +179,10 @@ def _kept_chars(content: Mapping[str, Any]) -> list[int]:
     while (fewer := kept[-1] * KEPT_PERCENT // 100) >= KEPT_CHARS_MIN:
         kept.append(fewer)
     return kept
+
+
+def _light_chars(text: str) -> list[int]:
+    return [len(text) * percent // 100 for percent in LIGHT_PERCENTS]
 
 
 def _with_content(
@@ -249,7 +274,7 @@ class _Cutter:
             head += end - start if start < head else 0
         for start, end in reversed(images):
             tail -= end - start if end > tail else 0
-        marker = f"\n{self._marker(tail - head, 'characters')}\n"
+        marker = f"\n{self.marker(tail - head, 'characters')}\n"
         return text if tail - head <= len(marker) + 1 else text[:head] + marker + text[tail:]
 
     def _cut_list(self, values: list[Any], chars: int, nesting: int) -> list[Any]:
@@ -265,12 +290,12 @@ class _Cutter:
             ends = middle[:1] + middle[1:][-1:]
         cuts = [self.cut(each, left // len(ends), nesting) for each in ends]
         if len(middle) > len(ends):
-            marker = self._marker(len(middle) - len(ends), "items")
+            marker = self.marker(len(middle) - len(ends), "items")
             is_blocks = all(map(_is_block, (middle[0], middle[-1])))
             cuts.insert(1, {"type": "text", "text": marker} if is_blocks else marker)
         return [*values[:first], *cuts, *values[end:]]
 
-    def _marker(self, count: int, what: str) -> str:
+    def marker(self, count: int, what: str) -> str:
         return f"[... {count} {what} of message seq {self.seq}{CUT_TEXT}"
 
 

@@ -23,6 +23,7 @@ from context_windows.messages.cuts import (
     WHOLE_TOKENS_MAX,
     all_cuts,
     cut_texts,
+    light_cuts,
 )
 from context_windows.messages.file_members import typed_files
 from context_windows.messages.outputs import without_media
@@ -44,6 +45,9 @@ from context_windows.window.notes import count_sentences
 from context_windows.window.preambles import Preamble, Sizes
 
 NO_COSTS: Mapping[str, int] = MappingProxyType({})
+
+SPLIT_WORDS_TOKENS = 12
+"""A cut may split a word at each of its ends, and the halves take more tokens than the word."""
 
 
 def defers(tools: bytes) -> bool:
@@ -117,7 +121,7 @@ def _prepare(
     counts = counted
     if message.token_count is not None:
         counts = tokens.distribute(message.token_count, counted)
-    cuts = count_cuts(tokenizer, parts, counted, counts, beside, model)
+    cuts = count_cuts(tokenizer, message.role, parts, counted, counts, beside, model)
     is_bare = outputs is None and all(without_thoughts(p["text"]) is p["text"] for p in parts)
     bare = () if is_bare else count_bare(tokenizer, parts, beside, model)
     needs_digest = has_key or message.id is not None
@@ -177,6 +181,7 @@ def count_bare(
 
 def count_cuts(
     tokenizer: str,
+    role: str,
     parts: Sequence[Mapping[str, Any]],
     counted: Sequence[int],
     costs: Sequence[int],
@@ -191,8 +196,19 @@ def count_cuts(
     for position, (part, count, cost) in enumerate(zip(parts, counted, costs, strict=True)):
         sizes = _cut_sizes(tokenizer, part, model) if cost > WHOLE_TOKENS_MAX and count else []
         staying = beside.get(position, 0)
+        if sizes and role == "user":
+            sizes = [*_light_cut_sizes(tokenizer, part, count - staying, model), *sizes]
         costs_by_part.append(tuple(-(-(size + staying) * cost // count) for size in sizes))
     return tuple(costs_by_part)
+
+
+def _light_cut_sizes(tokenizer: str, part: Mapping[str, Any], whole: int, model: str) -> list[int]:
+    """Upper bounds for the tokens of `light_cuts`, from the `whole` part's. Counting what they
+    remove takes a seventh of the time of counting what they keep."""
+    count = partial(tokens.count_text, tokenizer)
+    (markup,) = tokens.count_parts(tokenizer, [{"type": "text", "text": ""}], model)
+    most = whole + markup + SPLIT_WORDS_TOKENS
+    return [most - count(removed) + count(marker) for removed, marker in light_cuts(part)]
 
 
 def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]:

@@ -385,7 +385,7 @@ def edited(
         tokens = 0  # No model reads the message, so it has no overhead and no placeholders.
     for position in bare:
         full["parts"][position] = without_media(full["parts"][position], item.seq)
-    body = _edited_body(_with_cuts(full, depths), skip, clear, tokens)
+    body = _edited_body(_with_cuts(full, depths, parts), skip, clear, tokens)
     return replace(
         item,
         body=body,
@@ -432,13 +432,16 @@ def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = F
     return tokens - part.output_tokens + PLACEHOLDER_TOKENS if is_cleared else tokens
 
 
-def _with_cuts(full: dict[str, Any], depths: Mapping[int, int]) -> dict[str, Any]:
+def _with_cuts(
+    full: dict[str, Any], depths: Mapping[int, int], infos: Sequence[PartInfo]
+) -> dict[str, Any]:
     """A message with its parts cut at these depths, by position."""
     if not depths:
         return full
     parts = list(full["parts"])
     for position, depth in depths.items():
-        parts[position] = cut_part(shown_part(parts[position]), depth, full["seq"])
+        counted = len(infos[position].cut_tokens)
+        parts[position] = cut_part(shown_part(parts[position]), depth, full["seq"], counted)
     cut = {**full, "parts": parts, "shortened": True}
     if source := full.get("source"):
         cut["source"] = cut_source(source)
