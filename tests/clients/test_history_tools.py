@@ -23,7 +23,7 @@ def filled(node: RunningNode) -> Iterator[Context]:
 
 @pytest.mark.parametrize("format", ["openai", "anthropic", "gemini", "bedrock", "langchain"])
 def test_the_definitions_are_those_that_a_window_would_have(format: str) -> None:
-    written = write_tools(history_tools("openai-responses"), format, Omissions())
+    written = write_tools(history_tools("openai-responses"), format, set(), Omissions())
     assert history_tools(format) == written.get("toolConfig", written)["tools"]
 
 

@@ -72,8 +72,8 @@ class ModelRules(msgspec.Struct, frozen=True):
     """The kinds of `Media` that the model reads. None if that is unknown."""
     images_max: int | None = None
     """The number of images that the model's server takes, if the caller knows it."""
-    free_tool_names: bool = False
-    """The AI SDK may send a tool's name as it is. Gemini takes more characters than others."""
+    strict_tool_names: bool = True
+    """A tool's name must be 1 to 64 letters, digits, `_` and `-`."""
     bound_thinking: bool = False
     """Signed thinking is refused if anything before it has changed since."""
     signed_calls: bool = False
@@ -122,7 +122,7 @@ BY_MODEL: dict[str, dict[str, Any]] = {
     # name of a rule in models.toml: what it changes
     "system-after-user":     {"system": AFTER_USER},
     "system-first":          {"system": BEGINNING},
-    "free-tool-names":       {"free_tool_names": True},
+    "free-tool-names":       {"strict_tool_names": False},
     "file-urls":             {"file_urls": True},
     "no-files":              {"files": False},
     "user-first":            {"opens_with_user": True},
@@ -132,7 +132,7 @@ BY_MODEL: dict[str, dict[str, Any]] = {
     "reasoned-calls":        {"reasoned_calls": True},
     "own-ids":               {"call_ids": OWN_ID},
     "template":              {"alternates": True, "system": BEGINNING, "opens_with_user": True,
-                              "is_openai": False},
+                              "is_openai": False, "strict_tool_names": False},
     "unique-ids":            {"call_ids": UNIQUE_ID},
     "no-system-prompt":      {"system_prompt": False},
     "may-be-hosted":         {"may_be_hosted": True},

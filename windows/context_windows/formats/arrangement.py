@@ -168,7 +168,7 @@ def arrange(
     """Put the messages behind a seam into turns, each result to its call, and system text where it
     may stand. Moves the seam. Raises `CrossesSeam`."""
     turns: list[Turn] = []
-    calls = Calls(target.rules, seam, omitted)
+    calls = Calls(target, seam, omitted)
     arrivals = Arrivals(messages, seam, omitted)
     for message in messages:
         speaker = _SPEAKERS.get(message["role"], USER)
@@ -547,10 +547,11 @@ _Asked = list[tuple[Piece, Turn]]
 class Calls:
     """The calls of a window so far. They get their ids for the request here."""
 
-    def __init__(self, rules: ModelRules, seam: Seam, omitted: Omissions) -> None:
+    def __init__(self, target: Target, seam: Seam, omitted: Omissions) -> None:
         self._seam = seam
-        self._is_by_turn = rules.call_ids in (ANY_ID, OWN_ID)
-        self._rules = rules
+        self._is_by_turn = target.rules.call_ids in (ANY_ID, OWN_ID)
+        self._rules = target.rules
+        self._format, self._defined = target.format, target.app_names
         self._omitted = omitted
         self._counts: dict[str, int] = {}
         self._by_id: dict[str, _Asked] = {}
@@ -573,11 +574,20 @@ class Calls:
         call.call_id = request_id(self._rules.call_ids, given, before)
         if call.call_id != given or given == NO_ID:
             self._omitted.add_message(call.message, "renamed", _RENAMED, call.position)
-        # Gemini's own names may have dots and colons.
-        is_geminis = call.original is not None and "parts" in call.original
-        if not is_geminis and tool_name(call.name) != call.name:
+        if not self._keeps_name(call):
             call.name = tool_name(call.name)
             self._omitted.add_message(call.message, "renamed", "tool renamed", call.position)
+
+    def _keeps_name(self, call: Piece) -> bool:
+        """A call is renamed exactly if its definition is. If the request has no definition, the app
+        sends one itself, so a call in the request's own format keeps any name that may be valid."""
+        accepted = tool_name(call.name)
+        if call.name == accepted or call.name in self._defined:
+            return True
+        if self._defined.get(accepted) == call.name:
+            return False
+        is_own = call.original is not None or self._format == "ai-sdk"
+        return is_own and (self._format == "gemini" or not self._rules.strict_tool_names)
 
     def add_result(self, result: Piece) -> bool:
         """Give the result to the latest call of its id that has none. True if it has found its

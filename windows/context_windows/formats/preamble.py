@@ -2,7 +2,7 @@
 
 The instructions are its first system message. Tools come as definitions in the shape of any SDK.
 
-    write_tools([{"name": "ping", "input_schema": {"type": "object"}}], "openai", omitted)
+    write_tools([{"name": "ping", "input_schema": {"type": "object"}}], "openai", set(), omitted)
     # {"tools": [{"type": "function", "function": {"name": "ping", "parameters": {…}}}]}
 
 A tool goes back unchanged in the format that it came in. For another format a function is
@@ -13,12 +13,12 @@ Sources: the types of openai 3.72.0, anthropic 2.23.0, google-genai 3.10.0 and a
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Any
 
 import msgspec
 
-from context_windows.formats.acceptance import qualified_name, tool_name
+from context_windows.formats.acceptance import ModelRules, qualified_name, tool_name
 from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.turns import SYSTEM, Arrangement
 from context_windows.messages.parts import TEXT
@@ -187,19 +187,47 @@ def referenced_tools(block: Any) -> set[str]:
     return referenced_tools([block[name] for name in _REFERENCE_HOLDERS if name in block])
 
 
-def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omissions) -> Json:
-    """The members of a request with these tools; none if no tool is left."""
+def unchanged_names(
+    tools: list[Json] | dict[str, Json], format: str, rules: ModelRules
+) -> set[str]:
+    """The names of the functions whose definitions go into the request as they were given.
+
+    Those are the definitions in the request's own format, unless the provider is known to refuse
+    the name. Calls of these functions keep their names too.
+    """
     shape = _SHAPES.get(format, format)
-    if isinstance(tools, dict) and shape == AI_SDK:
+    is_strict = rules.strict_tool_names and shape != "gemini"
+    own = (tool for tool in read_tools(tools) if shape in tool.formats)
+    return {
+        function.name
+        for tool in own
+        for function in tool.functions
+        if not is_strict or "namespace" in function.others or _sent_name(function) == function.name
+    }
+
+
+def write_tools(
+    tools: list[Json] | dict[str, Json], format: str, unchanged: Set[str], omitted: Omissions
+) -> Json:
+    """The fields of a request that define these tools; empty if no tool is left. `unchanged` is
+    the result of `unchanged_names`."""
+    shape, read = _SHAPES.get(format, format), read_tools(tools)
+    is_unchanged = [
+        shape in tool.formats and all(function.name in unchanged for function in tool.functions)
+        for tool in read
+    ]
+    if isinstance(tools, dict) and all(is_unchanged):
         return {"tools": tools}
-    read = read_tools(tools)
-    names = {f.name for tool in read if shape in tool.formats for f in tool.functions}
+    names = set(unchanged)
     written: list[Json] = []
     declared: list[Json] = []
     for position, tool in enumerate(read):
-        if shape in tool.formats:
-            is_bare = shape == "gemini" and "name" in tool.given
-            (declared if is_bare else written).append(tool.given)
+        if is_unchanged[position]:
+            given = tool.given
+            if isinstance(tools, dict):
+                given = {**given, "name": list(tools)[position]}
+            is_bare = shape == "gemini" and "name" in given
+            (declared if is_bare else written).append(given)
             continue
         losses: list[Reason] = []
         if tool.hosted:
@@ -218,15 +246,15 @@ def write_tools(tools: list[Json] | dict[str, Json], format: str, omitted: Omiss
     return {"toolConfig": {"tools": written}} if shape == "bedrock" else {"tools": written}
 
 
-def app_names(tools: list[Json] | dict[str, Json], format: str) -> dict[str, str]:
-    """The app's own names of the functions that `write_tools` may rename, by their new names."""
-    shape, read = _SHAPES.get(format, format), read_tools(tools)
-    names = {f.name: f.name for tool in read if shape in tool.formats for f in tool.functions}
-    for tool in read:
+def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[str, str]:
+    """The app's own name of each function, by the name that `write_tools` gives it."""
+    names = {name: name for name in unchanged}
+    for tool in read_tools(tools):
         for function in tool.functions:
-            if _sent_name(function) == tool_name(function.name):  # A namespace stays in the name.
+            has_namespace = _sent_name(function) != tool_name(function.name)
+            if function.name not in unchanged and not has_namespace:
                 names.setdefault(tool_name(function.name), function.name)
-    return {sent: given for sent, given in names.items() if sent != given}
+    return names
 
 
 def count_marks(written: Json) -> int:

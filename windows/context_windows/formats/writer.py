@@ -37,6 +37,7 @@ from context_windows.formats.preamble import (
     count_marks,
     instructions_message,
     take_instructions,
+    unchanged_names,
     write_tools,
 )
 from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
@@ -320,13 +321,14 @@ def begin(
     rules = find_rules(format, model or "")
     if images_max is not None:
         rules = replace(rules, images_max=images_max)
-    renamed = app_names(tools or [], format)
+    unchanged = unchanged_names(tools or [], format, rules)
+    renamed = app_names(tools or [], unchanged)
     target = Target(rules, rules.model, rewrites, format, alias=alias, app_names=renamed)
     omitted = Omissions()
     repairs = Repairs()
     if tools and (target.is_claude or target.model.startswith("gpt")):
         tools = _repaired_tools(tools, target, repairs, omitted)
-    of_tools = write_tools(tools, format, omitted) if tools and rules.tools else {}
+    of_tools = write_tools(tools, format, unchanged, omitted) if tools and rules.tools else {}
     if format == "bedrock" and tools is not None and not of_tools:  # Calls need a `toolConfig`.
         target = target._replace(rules=replace(rules, tools=False))
     kinds = [tool.get("type") for tool in of_tools.get("tools", ())] if format == "openai" else []

@@ -291,8 +291,7 @@ def _own_part(piece: Piece, rules: ModelRules) -> Part | str:
         made = _tool_part(piece)
         if isinstance(made, str):
             return made
-        if not rules.free_tool_names:
-            made = _with_name(made, piece.name)
+        made = _with_name(made, piece.name)
         if rules.is_openai or "input" not in made:
             return made
         return {**made, "input": input_object(made["input"])}
