@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 
-from chat_templates import TEMPLATES, Json, Template, download
+from formats.chat_templates import TEMPLATES, Json, Template, download
 from formats.replays.chat import Chat, Policy
 from support.contexts.rendered_windows import window_as
 from support.formats.datasets import SAMPLE, read_conversations

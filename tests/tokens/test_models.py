@@ -12,6 +12,7 @@ import pytest
 
 from context_windows.models.catalog import model_named
 from context_windows.tokens import count_parts, count_text
+from context_windows.tokens.rates import INSERTED_ANSWER_TOKENS
 from context_windows.tokens.vocabularies import ESTIMATES
 
 HERE = Path(__file__).parent
@@ -70,14 +71,15 @@ def test_w1_an_estimate_of_two_lines_is_at_most_the_sum_of_theirs(tokenizer: str
 
 
 def test_the_markup_of_a_template_counts() -> None:
-    """DeepSeek V4.1 prints 83 tokens for this call and its result."""
+    """DeepSeek V4.1 prints 83 tokens for this call and its result. The result also pays for an
+    answer that may have to be inserted after it."""
     arguments = {"x": "a", "y": "a", "z": "a"}
     call = {"type": "tool_call", "tool_call_id": "c", "name": "move", "input": arguments}
     result = {"type": "tool_result", "tool_call_id": "c", "output": "ok"}
 
     counts = [count_parts("deepseek", [part], "DeepSeek-V4.1-Flash") for part in (call, result)]
 
-    assert 83 <= sum(4 + count for (count,) in counts) <= 90
+    assert 83 <= sum(4 + count for (count,) in counts) - INSERTED_ANSWER_TOKENS <= 90
 
 
 @pytest.mark.parametrize(("model", "is_sent"), [("qwen3.8:27b", True), ("llama3.1:8b", False)])

@@ -56,6 +56,10 @@ class Template(NamedTuple):
 
 NO_TEMPLATE: Final = Template()
 
+INSERTED_ANSWER_TOKENS: Final = 8
+"""The cost of the answer that a chat template needs between a result and a user's message. A
+message is counted before the next one is known, so each result pays for it."""
+
 
 @dataclass(frozen=True, slots=True)
 class Rates:
@@ -181,7 +185,7 @@ _BY_TEMPLATE: Final = {
     "minimax-*":                       (Template(180, 5),       Markup(25, 6, 5)),
     "ministral-3*":                    (Template(130, 0),       Markup(2, None, 0)),
     "mistral-medium* magistral*":      (Template(350, 0),       Markup(2, None, 0)),
-    "mistral-small-[34]* mistral-small3*": (Template(560, 0),   Markup(30, None, 14)),
+    "mistral-small-[34]* mistral-small3*": (Template(560, 0),   Markup(42, None, 14)),
     "devstral*":                       (Template(1250, 0),      Markup(12, None, 10)),
     "mistral-large-[34]*":             (Template(12, 0),        Markup(2, None, 0)),
     "mistral-[nsl]* ministral* codestral*": (Template(4, 0),    Markup(42, None, 20)),
@@ -225,6 +229,10 @@ def find_rates(tokenizer: str, model: str) -> Rates:
         return rates
     template, markup = _first_fit(name, _BY_TEMPLATE)
     reads_reasoning = not is_open or bool(find_rules("openai", model).reasoning_field)
+    rules = find_rules("openai", model)
+    if rules.alternates and rules.tools:
+        inserted = INSERTED_ANSWER_TOKENS + template.message
+        markup = markup._replace(result=markup.result + inserted)
     template = template if is_open else NO_TEMPLATE
     template = template._replace(spaced=True, reads_reasoning=reads_reasoning)
     return replace(rates, markup=markup, template=template)
