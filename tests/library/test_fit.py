@@ -225,7 +225,7 @@ def test_objects_and_whole_responses_are_messages() -> None:
         {"stopReason": "end_turn", "output": {"message": {**answer, "content": [{"text": "Hi"}]}}},
         {"role": "tool", "tool_call_id": "none", "content": "lost"},
     ]
-    window = fit(iter(history), model=MODEL)
+    window = fit(iter(history), model=MODEL, format="openai")
     assert window.messages == [HELLO, answer] * 4
     assert [(each["index"], each["seq"]) for each in window.omitted] == [(6, 9)]
 

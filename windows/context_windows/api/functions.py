@@ -10,7 +10,7 @@ from context_windows.api.results import FittedWindow
 from context_windows.api.rows import row_warnings
 from context_windows.api.sdk_objects import list_elements
 from context_windows.api.settings import UNLIMITED, read_settings
-from context_windows.api.windows import fitted_window
+from context_windows.api.windows import counted_tokens, fitted_window
 
 
 class FitWarning(UserWarning):
@@ -24,7 +24,7 @@ def fit(
     model: str,
     budget: int | None = None,
     policy: str | Mapping[str, Any] = "auto",
-    format: str = "openai",
+    format: str | None = None,
     instructions: Any = None,
     tools: Any = None,
     model_family: str | None = None,
@@ -43,8 +43,9 @@ def fit(
 
     Args:
         messages: The history, oldest first. Each element is a dictionary, a message or a whole
-            response of OpenAI, Anthropic, Gemini, Bedrock, the AI SDK or LangChain. Formats may
-            be mixed. A dictionary with `"pinned": True` always stays. Nothing in it is changed.
+            response of OpenAI, Anthropic, Gemini, Bedrock, the AI SDK or LangChain. With a
+            `format`, they may be mixed. A dictionary with `"pinned": True` always stays. Nothing
+            in it is changed.
         model: The model that gets the request, by any of its names.
         budget: The maximum size of the request in tokens, with instructions and tools. By default
             it is the model's context size without room for an answer, and below the size at which
@@ -53,7 +54,8 @@ def fit(
             for `skip_parts`: `{"strategy": "auto", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
             `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`. Pass LangChain's
-            messages through its `messages_from_dict`.
+            messages through its `messages_from_dict`. By default it is the format of `messages`.
+            If they are only plain text, it is `anthropic` for Claude, and otherwise `openai`.
         instructions: The system prompt, as a text or a list of text blocks. System messages at the
             beginning of the history stay too.
         tools: The definitions of the tools, in the format of any SDK.
@@ -114,20 +116,27 @@ def count(
 ) -> int:
     """The number of input tokens of a request with all these messages.
 
-    It includes tool calls, media and the markup of each message. For a model whose tokenizer is not
+    It includes tool calls, media and the markup of each message. Every message counts, also a tool
+    result without its call, unless it has `"hidden": True`. For a model whose tokenizer is not
     public, such as Claude, it is an estimate. The arguments and errors are those of `fit`.
     """
-    return fit(
-        messages,
-        model=model,
-        budget=UNLIMITED,
-        format="parts",
-        instructions=instructions,
-        tools=tools,
-        model_family=model_family,
-        tokenizer=tokenizer,
-        cache=cache,
-    ).used_tokens
+    elements = list_elements(messages)
+    with delaying_forks():
+        settings = read_settings(
+            cache,
+            model=model,
+            budget=UNLIMITED,
+            format="parts",
+            instructions=instructions,
+            tools=tools,
+            model_family=model_family,
+            tokenizer=tokenizer,
+        )
+        doubts = [*settings.warnings, *row_warnings(elements)]
+        tokens = counted_tokens(elements, settings, cache)
+    for text in doubts:
+        warnings.warn(text, FitWarning, stacklevel=2)
+    return tokens
 
 
 def convert(

@@ -4,43 +4,124 @@ A window passes unknown fields on, as the store does, because providers add new 
 """
 
 from collections.abc import Iterator, Sequence
+from datetime import datetime
+from itertools import pairwise
+from types import NoneType
 from typing import Any
 
 from context_windows.errors import InvalidRequest
-from context_windows.formats.message_fields import KNOWN_FIELDS
+from context_windows.formats.message_fields import KNOWN_FIELDS, STRUCTURED_FIELDS
+from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.preparation.new_messages import ROLES, MessageBody
 
 _FIELDS = KNOWN_FIELDS | {*MessageBody.__struct_fields__}
 _ROLES = (*ROLES, "function", "model", None)
+_USUAL_FIELDS = frozenset({"role", "content", "tool_call_id", "tool_calls", "name", "inserted_at"})
+_ORDERED_COLUMNS = ("seq", "id", "inserted_at", "created_at", "timestamp")
+
+ORDER_ROWS_MAX = 32
+"""The order of a history is judged by this many of its first rows."""
 
 
-def row_warnings(messages: Sequence[Any]) -> Iterator[str]:
-    """One each for the first unknown field, unknown role, and text that is counted as 0. Raises
-    `InvalidRequest` for bytes in place of a text, which JSON would turn into base64."""
-    has_field = has_role = has_zero = False
-    for at, row in enumerate(messages):
-        if not isinstance(row, dict) or "role" not in row:
-            continue
-        if isinstance(row.get("content"), bytes | bytearray | memoryview):
-            field = f"messages[{at}].content"
-            raise InvalidRequest(f"{field} is bytes; decode it to a text.", field=field)
-        if not (has_role or row["role"] in _ROLES):
-            has_role = True
-            yield (
-                f"messages[{at}] has the role {row['role']!r}, so it is sent as a user's message."
-                " The roles are user, assistant, system, developer and tool."
-            )
-        if not has_zero and row.get("token_count") == 0 and row.get("content"):
-            has_zero = True
-            yield (
-                f"messages[{at}] has a token_count of 0, which replaces our count, so the window"
-                " may be too large. Leave that column out, or give None."
-            )
-        if not (has_field or _FIELDS.issuperset(row)):
-            names = [str(name) for name in row if name not in _FIELDS and row[name] is not None]
-            if has_field := bool(names):
-                yield (
-                    f"messages[{at}] has fields that no format has: {', '.join(names)}. They are"
-                    " counted, and the provider may get them. Leave such columns out, or put them"
-                    ' into "metadata".'
-                )
+def row_warnings(messages: Sequence[Any]) -> list[str]:
+    """The warnings about a history: one for its order, and one for the first row with each kind of
+    problem. Raises `InvalidRequest` for a column that has not been decoded."""
+    warnings: dict[str, str] = {}
+    for position, row in enumerate(messages):
+        is_row = isinstance(row, dict) and "role" in row
+        if is_row and not _is_usual(row):
+            _check_types(row, f"messages[{position}]")
+            for kind, text in _problems(row):
+                warnings.setdefault(kind, f"messages[{position}] {text}")
+    if sign := _sign_of_reversal(messages):
+        warnings["order"] = (
+            f"The messages seem to be in reverse order: {sign}. Pass the oldest first, for example"
+            " with ORDER BY id ASC."
+        )
+    return list(warnings.values())
+
+
+def _is_usual(row: dict[str, Any]) -> bool:
+    """A quick check for most rows, as each call goes through the whole history."""
+    return (
+        _USUAL_FIELDS.issuperset(row)
+        and row["role"] in _ROLES
+        and type(row.get("content")) in (str, list, NoneType)
+    )
+
+
+def _check_types(row: dict[str, Any], path: str) -> None:
+    if isinstance(row.get("content"), bytes | bytearray | memoryview):
+        field = f"{path}.content"
+        raise InvalidRequest(f"{field} is bytes; decode it to a text.", field=field)
+    for name in STRUCTURED_FIELDS:
+        if isinstance(value := row.get(name), str) and value.lstrip().startswith(("[", "{")):
+            field = f"{path}.{name}"
+            raise InvalidRequest(f"{field} is JSON text; parse it with json.loads.", field=field)
+
+
+def _problems(row: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """The kind and the description of each problem of a row."""
+    if row["role"] not in _ROLES:
+        text = (
+            f"has the role {row['role']!r}, so it is sent as a user's message. The roles are user,"
+            " assistant, system, developer and tool."
+        )
+        yield "role", text
+    if row.get("token_count") == 0 and row.get("content"):
+        text = (
+            "has a token_count of 0, which replaces our count, so the window may be too large."
+            " Leave that column out, or give None."
+        )
+        yield "count", text
+    if names := [str(name) for name in row if name not in _FIELDS and row[name] is not None]:
+        text = (
+            f"has fields that no format has: {', '.join(names)}. They are counted, and the provider"
+            ' may get them. Leave such columns out, or put them into "metadata".'
+        )
+        yield "fields", text
+
+
+def _sign_of_reversal(messages: Sequence[Any]) -> str:
+    """Why the newest message seems to come first; empty if nothing suggests that."""
+    rows = [each for each in messages[:ORDER_ROWS_MAX] if isinstance(each, dict)]
+    if len(rows) < 2:
+        return ""
+    for column in _ORDERED_COLUMNS:
+        if _is_descending([row.get(column) for row in rows], column):
+            return f"their {column} goes down"
+    called: set[str] = set()
+    answered: set[str] = set()
+    for calls, results in map(_call_ids, rows):
+        if not answered.isdisjoint(calls - called):
+            return "a tool's result comes before its call"
+        called |= calls
+        answered |= results
+    last = messages[-1] if isinstance(messages[-1], dict) else {}
+    if last.get("role") == "system" and rows[0].get("role") == "assistant":
+        return "they begin with an answer, and end with a system message"
+    return ""
+
+
+def _is_descending(values: Sequence[Any], column: str) -> bool:
+    # An id that is a text is random, but a time as a text is sorted like the time.
+    kinds = (int,) if column == "id" else (int, float, str, datetime)
+    if not all(type(value) is type(values[0]) and isinstance(value, kinds) for value in values):
+        return False
+    try:
+        return bool(values[0] != values[-1]) and all(a >= b for a, b in pairwise(values))
+    except TypeError:  # Only some of the times have a time zone.
+        return False
+
+
+def _call_ids(row: dict[str, Any]) -> tuple[set[str], set[str]]:
+    """The ids of a row's tool calls and of its results, in the formats of OpenAI and Anthropic."""
+    calls, content = row.get("tool_calls"), row.get("content")
+    blocks = [*map(object_or_empty, content)] if isinstance(content, list) else []
+    called = [object_or_empty(call).get("id") for call in calls] if isinstance(calls, list) else []
+    called += [block.get("id") for block in blocks if block.get("type") == "tool_use"]
+    answered = [row.get("tool_call_id"), *(block.get("tool_use_id") for block in blocks)]
+    (answered if "output" in row else called).append(row.get("call_id"))
+    return {*filter(None, map(string_or_empty, called))}, {
+        *filter(None, map(string_or_empty, answered))
+    }

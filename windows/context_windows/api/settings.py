@@ -1,6 +1,7 @@
 """Checks the arguments of a call, and works out what its model and its budget mean."""
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from hashlib import blake2b
 from typing import Annotated, Any, NamedTuple, TypeVar
 
@@ -15,7 +16,8 @@ from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
 from context_windows.errors import InvalidPolicy, InvalidRequest
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import UNKNOWN_RULES, model_named
+from context_windows.models.names import plain_name
 from context_windows.preparation.costs import NO_COSTS, deferred_costs, defers, preamble_sizes
 from context_windows.preparation.invalid_values import invalid_value
 from context_windows.preparation.new_messages import check_format
@@ -48,7 +50,7 @@ class Arguments(msgspec.Struct, frozen=True):
     model_family: str | None = None
     budget: Annotated[int, msgspec.Meta(ge=1)] | None = None
     policy: str | _Policy = DEFAULT_NAME
-    format: str = "openai"
+    format: str | None = None
     instructions: str | list[dict[str, Any]] | None = None
     tools: list[dict[str, Any]] | dict[str, Any] | None = None
     tokenizer: str | None = None
@@ -66,6 +68,8 @@ class Settings(NamedTuple):
     alias: str
     """The name that the application calls it by."""
     format: str
+    detects_format: bool
+    """Whether the caller has named no format. `format` is then the one for plain text."""
     tokenizer: str
     budget: int
     """For the whole request, in tokens."""
@@ -77,6 +81,19 @@ class Settings(NamedTuple):
     images_max: int | None
     cache_marks: bool
     warnings: tuple[str, ...]
+
+    @property
+    def reserved_tokens(self) -> int:
+        """The tokens of a request without messages."""
+        return self.budget - self.plan.budget
+
+    def in_format(self, format: str) -> "Settings":
+        """The settings for a request in this format. Raises `Unprocessable` if the tools leave no
+        room for messages there."""
+        before, after = (self.preamble.sizes.sent_in(each) for each in (self.format, format))
+        check_room(after, self.budget)
+        plan = replace(self.plan, budget=self.plan.budget + before.tokens - after.tokens)
+        return self._replace(format=format, detects_format=False, plan=plan)
 
     def counting_key(self) -> bytes:
         """A hash of what decides the costs of a message."""
@@ -109,15 +126,18 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         arguments = msgspec.convert(plain, Arguments)
     except msgspec.ValidationError as error:
         raise invalid_value(str(error)) from None
-    check_format(arguments.format)
     name = arguments.model_family or arguments.model
+    # With a prefix such as `anthropic/`, a router serves Claude through OpenAI's API.
+    is_claude = plain_name(name).startswith("claude") and "/" not in name
+    format = arguments.format or ("anthropic" if is_claude else "openai")
+    check_format(format)
     model = model_named(name)
     tokenizer = arguments.tokenizer or (model.tokenizer if name else tokens.DEFAULT_TOKENIZER)
     if tokenizer not in tokens.TOKENIZERS:
         raise InvalidRequest(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
     budget, warnings = _budget(name, arguments.budget)
     preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
-    sizes = preamble.sizes.sent_in(arguments.format)
+    sizes = preamble.sizes.sent_in(format)
     check_room(sizes, budget)
     opening = min(tokens.find_rates(model.tokenizer, name).template.opening, budget // 2)
     strategy = _strategy(arguments.policy)
@@ -132,7 +152,8 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
     return Settings(
         name,
         arguments.model,
-        arguments.format,
+        format,
+        arguments.format is None,
         tokenizer,
         budget,
         plan,
@@ -140,7 +161,7 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         deferred,
         arguments.images_max,
         arguments.cache_marks,
-        warnings,
+        (*warnings, *_unknown_model_warnings(name)),
     )
 
 
@@ -166,6 +187,16 @@ def _budget(name: str, given: int | None) -> tuple[int, tuple[str, ...]]:
             " Give a budget that is below the context length of your server.",
         )
     return model.budget_tokens, ()
+
+
+def _unknown_model_warnings(name: str) -> list[str]:
+    if not name or model_named(name).rules != UNKNOWN_RULES:
+        return []
+    return [
+        f"The model {name!r} is not known, so the request is shaped to suit any chat template, and"
+        " its tokens are overestimated. If the name is an alias or a deployment, give the real one"
+        " as model_family."
+    ]
 
 
 def _strategy(policy: str | _Policy) -> Strategy:

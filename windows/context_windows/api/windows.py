@@ -8,11 +8,13 @@ the windows behind it. These are then replayed without counting anything again.
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from itertools import accumulate
-from typing import Any
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
 from context_windows import formats
 from context_windows.api.cache import Cache
-from context_windows.api.requests import preamble_members, write_request
+from context_windows.api.format_detection import FormatsSeen, chosen_format, with_formats_of
+from context_windows.api.requests import Settled, preamble_members, write_request
 from context_windows.api.results import FittedWindow, Omission
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
@@ -24,6 +26,7 @@ from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.histories import NO_TIME, History
 from context_windows.preparation.new_messages import read_message
 from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.items import MessageItem
 from context_windows.window.window import text_bytes
 
 MESSAGE_BYTES, PART_BYTES = 300, 300
@@ -50,19 +53,41 @@ OVER_BUDGET = {
 """What is too large, by `over_budget_reason`."""
 
 
+class _Cached(NamedTuple):
+    """What the cache keeps of a history, so that a longer one can continue from it."""
+
+    window: Checkpoint = Checkpoint()
+    request: Settled | None = None
+    formats: FormatsSeen = MappingProxyType({})
+
+
+def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) -> int:
+    """`count` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
+    given = Messages(given_messages(messages), settings, cache)
+    prepared = map(given.prepared, range(len(given.keys)))
+    return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
+
+
 def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow:
     """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
-    given = Messages(given_messages(messages), settings, cache)
+    elements = given_messages(messages)
+    given = Messages(elements, settings, cache)
     keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))
-    start, known = cache.supersede(reversed(keys)) or (None, None)
+    start, known, seen = cache.supersede(reversed(keys)) or _Cached()
     history = History(given.prepared, range(1, len(keys)))
     replay = Replay(settings.plan, start)
     while replay.count < len(history):
         replay.append_next(history)
     end, window, plan = replay.checkpoint(), replay.window, settings.plan
+    seen = with_formats_of(seen, elements[start.appended :])
+    if settings.detects_format:
+        detected = settings.in_format(chosen_format(seen, settings.format))
+        if detected.plan != plan:  # Deferred tools take more room in some formats.
+            return fitted_window(messages, detected, cache)
+        settings = detected
     request, settled = write_request(end, settings, known)
     size_bytes = text_bytes(end.items) + sum([_objects_bytes(item.parts) for item in end.items])
-    cache.put(keys[-1], (end, settled), size_bytes + settled.size_bytes)
+    cache.put(keys[-1], _Cached(end, settled, seen), size_bytes + settled.size_bytes)
 
     body, warnings = request.body, list(settings.warnings)
     if settings.format == formats.PARTS:
@@ -70,11 +95,18 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
         for message in body["messages"]:
             if message.get("inserted_at") == NO_TIME:
                 del message["inserted_at"]
-    used_tokens = window.tokens + settings.budget - plan.budget
+    used_tokens = window.tokens + settings.reserved_tokens
     if reason := over_budget_reason(window, plan):
         warnings.append(
             f"The window has {used_tokens:,} tokens, which is above its budget of"
             f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
+        )
+    last = window.items[-1] if window.items else None
+    if type(last) is MessageItem and last.cuts and last.is_question():
+        warnings.append(
+            f"The question in messages[{elements[last.seq - 1].position}] does not fit the budget"
+            f" of {settings.budget:,} tokens, so its middle is left out. Shorten it, or raise the"
+            " budget."
         )
     # `removed` names the shortened messages, in every format.
     written = [each for each in request.omitted if each["code"] != "truncated"]

@@ -68,6 +68,8 @@ def is_plain_json(value: Any, depth: int) -> bool:
 
 def objects(value: Any, field: str) -> Sequence[dict[str, Any]]:
     """A list of objects, or a `FormatError` that names the one that is none."""
+    if isinstance(value, str) and value.lstrip().startswith("["):
+        raise FormatError(f"{field} is JSON text; parse it into a list first.", field)
     if not isinstance(value, list):
         raise FormatError(f"{field} must be a list.", field)
     for position, item in enumerate(value):
