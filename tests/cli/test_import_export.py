@@ -75,7 +75,7 @@ def test_import_keeps_all_messages_in_order(node: RunningNode, tmp_path: Path) -
         write_lines(tmp_path / "chats.jsonl.gz", given),
         "--batch",
         "5",
-        "--token-budget",
+        "--budget",
         "3000",
     )
     assert result.returncode == 0, result.stderr
@@ -308,7 +308,7 @@ def test_export_and_import_reproduce_the_contexts(node: RunningNode, tmp_path: P
         write_lines(
             tmp_path / "chats.jsonl", [conversation(number, turns=30) for number in range(12)]
         ),
-        "--token-budget",
+        "--budget",
         "700",
     )
     policy = {"strategy": "last_n", "config": {"clear_tool_results": {"keep_last": 1}}}

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from contextstore import NotFound, Store
+from contextstore import InvalidRequest, NotFound, Store
 from support.clients.typescript_client import build_client, npm
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import running_node, three_nodes
@@ -116,6 +116,18 @@ def test_h8_readmes_answer_does_not_bring_back_an_erased_chat(
     assert not list(store.context(id).history())
     assert chat.append(QUESTION).seq == 1
     assert store.context(next(IDS), **settings).append(ANSWER).seq == 1, "a greeting begins a chat"
+
+
+def test_the_settings_have_the_names_of_fit(workers: list[Store]) -> None:
+    settings = {"tokenizer": "cl100k_base", "trigger_ratio": 0.8, "target_ratio": 0.3}
+    chat = workers[0].context(next(IDS), **settings)
+    assert chat.step("openai", QUESTION).warnings == []
+    path = f"/v1/contexts/{chat.id}"
+    assert settings.items() <= workers[0].request("GET", path).items()
+    chat.update(trigger_ratio=0.9, target_ratio=0.6)
+    assert workers[0].request("GET", path)["target_ratio"] == 0.6
+    with pytest.raises(InvalidRequest, match="target_ratio"):
+        chat.preview_policy(trigger_ratio=0.4, target_ratio=0.5)
 
 
 def test_two_common_mistakes_get_an_error_that_says_what_to_write(workers: list[Store]) -> None:

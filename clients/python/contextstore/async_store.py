@@ -127,7 +127,9 @@ class AsyncStore:
         *,
         model_family: str | None = None,
         budget: int | None = None,
-        trigger: float | None = None,
+        tokenizer: str | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         policy: str | Policy | None = None,
         metadata: Mapping[str, Any] | None = None,
         model: str | None = None,
@@ -147,7 +149,9 @@ class AsyncStore:
             model_family: The real name of `model` if that is an alias, such as `gemma-3-27b-it`.
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
-            trigger: The share of the budget above which the window is compacted, in (0, 1].
+            tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
+            trigger_ratio: The share of the budget above which the window is compacted, in (0, 1].
+            target_ratio: The share that a compaction leaves. It must be below `trigger_ratio`.
             policy: The name of a stored policy, or a strategy such as `{"strategy": "last_n"}`.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
@@ -162,14 +166,16 @@ class AsyncStore:
             ValueError: The id is empty or no text.
         """
         settings = build_settings(
-            model,
-            budget,
-            trigger,
-            policy,
-            metadata,
-            instructions,
-            tools,
-            family=model_family,
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            tokenizer=tokenizer,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+            metadata=metadata,
+            instructions=instructions,
+            tools=tools,
             retention=retention,
         )
         return AsyncContext(self, id, settings)
@@ -911,7 +917,9 @@ class AsyncContext:
         *,
         model_family: str | None = None,
         budget: int | None = None,
-        trigger: float | None = None,
+        tokenizer: str | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         policy: str | Policy | None = None,
         metadata: Mapping[str, Any] | None = None,
         model: str | None = None,
@@ -927,14 +935,16 @@ class AsyncContext:
         those of this object. In `metadata`, None removes a field.
         """
         settings = build_settings(
-            model,
-            budget,
-            trigger,
-            policy,
-            metadata,
-            instructions,
-            tools,
-            family=model_family,
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            tokenizer=tokenizer,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+            metadata=metadata,
+            instructions=instructions,
+            tools=tools,
             retention=retention,
         )
         return await self._store._run(self._calls.update(settings))
@@ -1010,8 +1020,10 @@ class AsyncContext:
         policy: str | Policy | None = None,
         *,
         budget: int | None = None,
-        trigger: float | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         model: str | None = None,
+        model_family: str | None = None,
     ) -> PolicyPreview:
         """What other settings would have done to this conversation (`POST /policies/preview`).
         Changes nothing.
@@ -1024,7 +1036,14 @@ class AsyncContext:
         Raises:
             NotFound: The context has not begun.
         """
-        settings = build_settings(model, budget, trigger, policy)
+        settings = build_settings(
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+        )
         return await self._store._run(self._calls.preview_policy(settings))
 
     async def patch_message_metadata(

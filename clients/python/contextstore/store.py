@@ -124,7 +124,9 @@ class Store:
         *,
         model_family: str | None = None,
         budget: int | None = None,
-        trigger: float | None = None,
+        tokenizer: str | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         policy: str | Policy | None = None,
         metadata: Mapping[str, Any] | None = None,
         model: str | None = None,
@@ -144,7 +146,9 @@ class Store:
             model_family: The real name of `model` if that is an alias, such as `gemma-3-27b-it`.
             budget: Maximum size of the window in tokens. By default it is what `model` takes, less
                 room for its answer.
-            trigger: The share of the budget above which the window is compacted, in (0, 1].
+            tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
+            trigger_ratio: The share of the budget above which the window is compacted, in (0, 1].
+            target_ratio: The share that a compaction leaves. It must be below `trigger_ratio`.
             policy: The name of a stored policy, or a strategy such as `{"strategy": "last_n"}`.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
@@ -159,14 +163,16 @@ class Store:
             ValueError: The id is empty or no text.
         """
         settings = build_settings(
-            model,
-            budget,
-            trigger,
-            policy,
-            metadata,
-            instructions,
-            tools,
-            family=model_family,
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            tokenizer=tokenizer,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+            metadata=metadata,
+            instructions=instructions,
+            tools=tools,
             retention=retention,
         )
         return Context(self, id, settings)
@@ -901,7 +907,9 @@ class Context:
         *,
         model_family: str | None = None,
         budget: int | None = None,
-        trigger: float | None = None,
+        tokenizer: str | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         policy: str | Policy | None = None,
         metadata: Mapping[str, Any] | None = None,
         model: str | None = None,
@@ -917,14 +925,16 @@ class Context:
         those of this object. In `metadata`, None removes a field.
         """
         settings = build_settings(
-            model,
-            budget,
-            trigger,
-            policy,
-            metadata,
-            instructions,
-            tools,
-            family=model_family,
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            tokenizer=tokenizer,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+            metadata=metadata,
+            instructions=instructions,
+            tools=tools,
             retention=retention,
         )
         return self._store._run(self._calls.update(settings))
@@ -1000,8 +1010,10 @@ class Context:
         policy: str | Policy | None = None,
         *,
         budget: int | None = None,
-        trigger: float | None = None,
+        trigger_ratio: float | None = None,
+        target_ratio: float | None = None,
         model: str | None = None,
+        model_family: str | None = None,
     ) -> PolicyPreview:
         """What other settings would have done to this conversation (`POST /policies/preview`).
         Changes nothing.
@@ -1014,7 +1026,14 @@ class Context:
         Raises:
             NotFound: The context has not begun.
         """
-        settings = build_settings(model, budget, trigger, policy)
+        settings = build_settings(
+            model=model,
+            model_family=model_family,
+            budget=budget,
+            trigger_ratio=trigger_ratio,
+            target_ratio=target_ratio,
+            policy=policy,
+        )
         return self._store._run(self._calls.preview_policy(settings))
 
     def patch_message_metadata(

@@ -568,7 +568,7 @@ export class Context {
    * @throws `NotFound` if the context has not begun.
    */
   async previewPolicy(
-    settings: Omit<Settings, "metadata" | "instructions" | "tools">,
+    settings: Omit<Settings, "metadata" | "instructions" | "tools" | "tokenizer">,
   ): Promise<PolicyPreviewResponse> {
     const { model_family, ...fields } = toApiFields(settings);
     const context = this.shared.prefix + this.id;

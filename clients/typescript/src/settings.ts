@@ -14,7 +14,11 @@ export interface Settings {
    */
   budget?: number;
   /** The share of the budget above which the window is compacted, in (0, 1]. */
-  trigger?: number;
+  triggerRatio?: number;
+  /** The share that a compaction leaves. It must be below `triggerRatio`. */
+  targetRatio?: number;
+  /** What counts the tokens, such as `o200k_base`. By default `model` decides. */
+  tokenizer?: string;
   /** The name of a stored policy, or a strategy such as `{ strategy: "semantic" }`. */
   policy?: string | Policy;
   /**
@@ -38,12 +42,14 @@ export interface Settings {
 
 /** The settings by their names in the API. */
 export function toApiFields(settings: Settings): Record<string, unknown> {
-  const { model, budget, trigger, policy, metadata, instructions, tools } = settings;
+  const { model, budget, tokenizer, policy, metadata, instructions, tools } = settings;
   const fields = {
     model,
     model_family: settings.modelFamily,
     token_budget: budget,
-    trigger_ratio: trigger,
+    tokenizer,
+    trigger_ratio: settings.triggerRatio,
+    target_ratio: settings.targetRatio,
     policy: typeof policy === "string" ? { ref: policy } : policy,
     metadata,
     instructions,

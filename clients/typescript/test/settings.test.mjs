@@ -94,3 +94,10 @@ test("a step without a format gets an error that says what to write", async () =
   // @ts-expect-error The format is missing.
   await assert.rejects(newChat().step(QUESTION), /step\("openai", message\)/);
 });
+
+test("the settings have the names of fit", async () => {
+  const chat = newChat({ tokenizer: "cl100k_base", triggerRatio: 0.8, targetRatio: 0.3 });
+  await chat.append(QUESTION);
+  const { tokenizer, trigger_ratio, target_ratio } = await chat.info();
+  assert.deepEqual([tokenizer, trigger_ratio, target_ratio], ["cl100k_base", 0.8, 0.3]);
+});

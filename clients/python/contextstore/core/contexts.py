@@ -73,15 +73,17 @@ def new_key() -> str:
 
 
 def build_settings(
+    *,
     model: str | None,
+    model_family: str | None,
     budget: int | None,
-    trigger: float | None,
+    trigger_ratio: float | None,
+    target_ratio: float | None,
     policy: str | Mapping[str, Any] | None,
+    tokenizer: str | None = None,
     metadata: Mapping[str, Any] | None = None,
     instructions: Instructions | EllipsisType | None = ...,
     tools: Tools | EllipsisType | None = ...,
-    *,
-    family: str | None = None,
     retention: str | EllipsisType | None = ...,
 ) -> dict[str, Any]:
     """The settings that were given, by their names in the API. None removes instructions, tools
@@ -92,9 +94,11 @@ def build_settings(
     } | _given(
         {
             "model": model,
-            "model_family": family,
+            "model_family": model_family,
             "token_budget": budget,
-            "trigger_ratio": trigger,
+            "tokenizer": tokenizer,
+            "trigger_ratio": trigger_ratio,
+            "target_ratio": target_ratio,
             "policy": {"ref": policy} if isinstance(policy, str) else policy,
             "metadata": metadata,
         }

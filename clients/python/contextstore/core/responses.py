@@ -283,3 +283,9 @@ class Window(Mapping[str, Any]):
         """All that is left out, changed or added for the model: `seq`, `part`, a `code` for
         programs, such as "media_unsupported", and `why` for people."""
         return list(self.body.get("omitted", ()))
+
+    @property
+    def warnings(self) -> list[str]:
+        """Problems that the server has found with the window or its settings. They are also
+        logged."""
+        return list(self.body.get("warnings", ()))

@@ -63,7 +63,7 @@ def _roles(
     " file, or the node's default.",
 )
 @click.option(
-    "--token-budget",
+    "--budget",
     type=click.IntRange(1, 10_000_000),
     metavar="TOKENS",
     help="Budget of every context. Default: the budget in the file, or the node's default.",
@@ -91,7 +91,7 @@ async def import_command(
     roles: dict[str, str],
     prefix: str,
     model: str | None,
-    token_budget: int | None,
+    budget: int | None,
     concurrency: int,
     batch: int,
     trust_policies: bool,
@@ -126,12 +126,12 @@ async def import_command(
     \b
         contextstore import chats.jsonl
         contextstore import messages.csv --role support=assistant --dry-run
-        contextstore import chats.jsonl.gz --model gpt-5.2 --token-budget 4000 --prefix archive:
+        contextstore import chats.jsonl.gz --model gpt-5.2 --budget 4000 --prefix archive:
         contextstore import chatgpt-export.zip --prefix chatgpt:
         zcat chats.jsonl.gz | contextstore import - --url http://node:4000
     """
     started = time.monotonic()
-    options = ImportOptions(prefix, model, token_budget, concurrency, batch, trust_policies)
+    options = ImportOptions(prefix, model, budget, concurrency, batch, trust_policies)
     with _opened(file, roles) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:

@@ -38,12 +38,12 @@ PROBLEMS_SHOWN_MAX = 50
 
 @dataclass(frozen=True, slots=True)
 class ImportOptions:
-    """`prefix` is added before each id. `model` and `token_budget` override those in the file.
+    """`prefix` is added before each id. `model` and `budget` override those in the file.
     `batch` is the maximum number of messages in one append."""
 
     prefix: str = ""
     model: str | None = None
-    token_budget: int | None = None
+    budget: int | None = None
     concurrency: int = 8
     batch: int = 100
     trusts_policies: bool = False
@@ -145,8 +145,8 @@ class Importer:
         config = dict(conversation.config)
         if self._options.model is not None:
             config["model"] = self._options.model
-        if self._options.token_budget is not None:
-            config["token_budget"] = self._options.token_budget
+        if self._options.budget is not None:
+            config["token_budget"] = self._options.budget
         if isinstance(config.get("policy"), dict):
             config["policy"] = policy_for_request(config["policy"])
             if isinstance(ref := config["policy"].get("ref"), str):
