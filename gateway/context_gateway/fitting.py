@@ -44,8 +44,8 @@ class Fitter:
         """The operator's policy, or else the store's default one, as the store describes it. While
         the store is unavailable, it is the one that was read last. Unless the request `may_wait`
         for the store, it is none before the first read."""
-        if tenant is None:
-            return {"strategy": self._settings.policy} if self._settings.policy else None
+        if tenant is None or "strategy" in (self._settings.policy or {}):
+            return self._settings.policy
         if may_wait and tenant not in self._policies:
             self._policies[tenant] = await self._read_policy(tenant), time.monotonic()
         policy, read_s = self._policies.get(tenant, (None, -POLICY_S))
@@ -89,7 +89,8 @@ class Fitter:
         return fitted_window(history, settings, self._cache)
 
     async def _read_policy(self, tenant: Tenant) -> Json | None:
-        if name := self._settings.policy:
+        if self._settings.policy:
+            name = self._settings.policy["ref"]
             policy: Json = await tenant.store.request("GET", f"/v1/policies/{quote(name, safe='')}")
             return policy
         policies = (await tenant.store.request("GET", "/v1/policies"))["policies"]

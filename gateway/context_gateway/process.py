@@ -1,6 +1,7 @@
 """The command `contextstore gateway`."""
 
 import gc
+import json
 import logging
 import os
 import re
@@ -8,6 +9,7 @@ import signal
 import ssl
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -20,8 +22,6 @@ from context_gateway.settings import Settings
 
 LAST_WRITES_S = 3.0
 """Time to tell callers that their answers were stopped."""
-STRATEGIES = ("auto", "agent", "last_n", "semantic")
-"""Those that need neither options nor a store."""
 SWITCH_INTERVAL_S = 0.0005
 """Maximum time that a thread holds the interpreter while the event loop waits. A small request
 waits so long at each of its system calls."""
@@ -48,6 +48,24 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
         )
     base = url.rstrip("/").removesuffix("/chat/completions")
     return base if urlsplit(base).path else f"{base}/v1"
+
+
+def _policy(
+    context: click.Context, option: click.Parameter, text: str | None
+) -> dict[str, str] | None:
+    from contextstore.policies import policy_named  # Late, so that `--help` stays fast.
+
+    if not text:
+        return None
+    if not text.lstrip().startswith("{"):
+        return policy_named(text)
+    with suppress(ValueError):
+        match json.loads(text):
+            case {"ref": str(name), **others} if name and not others:
+                return {"ref": name}
+    raise click.BadParameter(
+        'give a name, or {"ref": "NAME"}. For a strategy with a config, store a policy first.'
+    )
 
 
 @click.command(
@@ -95,7 +113,9 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 @click.option("--model-family", help="The real name of the model, if requests use an alias.")
 @click.option(
     "--policy",
-    help="A named policy of the store; without a store, a strategy. The default is auto.",
+    callback=_policy,
+    help="A strategy (auto, agent, last_n, semantic, manual), or else the name of a stored policy."
+    ' {"ref": "NAME"} is always a stored policy. The default is the store\'s, or auto.',
 )
 @click.option(
     "--truncation",
@@ -154,10 +174,14 @@ def gateway(
     from aiohttp import web
 
     from context_gateway.routes.app import make_app
+    from contextstore.policies import SIMPLE_STRATEGIES
 
     upstream_api_key = os.environ.get("UPSTREAM_API_KEY", "").strip()
-    if options["policy"] and not options["url"] and options["policy"] not in STRATEGIES:
-        raise click.UsageError(f"Without --url, --policy is one of {', '.join(STRATEGIES)}.")
+    if "ref" in (options["policy"] or {}) and not options["url"]:
+        raise click.UsageError(
+            f"Without --url, --policy is one of {', '.join(SIMPLE_STRATEGIES)}. A strategy with a"
+            " config needs a stored policy."
+        )
     if options["record_all"] and not options["url"]:
         raise click.UsageError("--record-all needs a store: add --url.")
     options["memory_bytes"] = memory_mib << 20

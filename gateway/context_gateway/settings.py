@@ -24,7 +24,8 @@ class Settings:
     port: int
     context_tokens: int | None
     model_family: str | None
-    policy: str | None
+    policy: Json | None
+    """As the store's API takes it: with a `strategy`, or with the `ref` of a stored policy."""
     truncation: Truncation
     allow_open: bool
     record_all: bool
@@ -38,4 +39,4 @@ class Settings:
 
     def policy_member(self) -> Json:
         """For the body that creates a context."""
-        return {"policy": {"ref": self.policy}} if self.policy else {}
+        return {"policy": self.policy} if self.policy else {}

@@ -1,5 +1,6 @@
 """The types of a policy in both clients are those of the server's strategies."""
 
+import json
 import subprocess
 from pathlib import Path
 from types import NoneType, UnionType
@@ -20,7 +21,7 @@ import pytest
 from context_windows.compaction import strategies
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.errors import InvalidPolicy
-from contextstore.policies import Policy
+from contextstore.policies import SIMPLE_STRATEGIES, Policy, PolicyRef
 from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci
 
@@ -65,7 +66,7 @@ def shape(hint: Any) -> Any:
 
 
 def by_strategy(union: Any) -> dict[str, Any]:
-    policies = get_args(union)
+    policies = [each for each in get_args(union) if each is not PolicyRef]
     return {name: each for each in policies for name in get_args(get_type_hints(each)["strategy"])}
 
 
@@ -85,6 +86,11 @@ def test_python_has_the_strategies_of_the_server() -> None:
     assert set(by_strategy(Policy)) == set(CONFIGS) == set(strategies.STRATEGY_NAMES)
 
 
+def test_a_name_alone_means_each_strategy_that_needs_no_config() -> None:
+    assert set(SIMPLE_STRATEGIES) == {each for each in CONFIGS if not needs_config(each)}
+    assert json.dumps(SIMPLE_STRATEGIES) in (CLIENT / "src/settings.ts").read_text()
+
+
 @pytest.mark.parametrize("strategy", CONFIGS)
 def test_python_has_the_config_of_the_server(strategy: str) -> None:
     config = client_fields(by_strategy(Policy)[strategy])["config"]
@@ -97,7 +103,9 @@ def test_typescript_has_the_strategies_and_configs_of_the_server(tmp_path: Path)
     if missing := build_client():
         skip_outside_ci(missing)
     pairs = {
-        'Policy["strategy"]': " | ".join(f'"{each}"' for each in strategies.STRATEGY_NAMES),
+        'Extract<Policy, { strategy: string }>["strategy"]': " | ".join(
+            f'"{each}"' for each in strategies.STRATEGY_NAMES
+        ),
     }
     for name in CONFIGS:
         policy = f'Extract<Policy, {{ strategy: "{name}" }}>'

@@ -130,11 +130,45 @@ def test_the_settings_have_the_names_of_fit(workers: list[Store]) -> None:
         chat.preview_policy(trigger_ratio=0.4, target_ratio=0.5)
 
 
-def test_two_common_mistakes_get_an_error_that_says_what_to_write(workers: list[Store]) -> None:
+def test_a_missing_format_gets_an_error_that_says_what_to_write(workers: list[Store]) -> None:
     with pytest.raises(TypeError, match=r'step\("openai", message\)'):
         workers[0].context(next(IDS)).step(QUESTION)
-    with pytest.raises(NotFound, match='"strategy": "agent"'):
-        workers[0].context(next(IDS), policy="agent").step("openai", QUESTION)
+
+
+@pytest.mark.parametrize("name", ["auto", "agent", "last_n", "semantic", "manual"])
+def test_the_name_of_a_strategy_is_a_policy(workers: list[Store], name: str) -> None:
+    chat = workers[0].context(next(IDS), policy=name)
+    chat.append(QUESTION)
+    assert chat.info().policy["strategy"] == name and "ref" not in chat.info().policy
+
+
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [
+        ("skip_parts", '{"strategy": "skip_parts", "config": {"kinds": '),
+        ("summarize", "PUT /v1/policies/NAME"),
+        ("webhook", "PUT /v1/policies/NAME"),
+    ],
+)
+def test_a_strategy_without_its_config_gets_an_error_that_says_what_to_write(
+    workers: list[Store], name: str, advice: str
+) -> None:
+    with pytest.raises(NotFound) as raised:
+        workers[0].context(next(IDS), policy=name).append(QUESTION)
+    assert advice in raised.value.message
+
+
+def test_a_stored_policy_with_the_name_of_a_strategy_needs_a_ref(
+    workers: list[Store], caplog: pytest.LogCaptureFixture
+) -> None:
+    store = workers[0]
+    store.request("PUT", "/v1/policies/support", {"strategy": "manual"})
+    assert not caplog.messages
+    store.request("PUT", "/v1/policies/semantic", {"strategy": "last_n"})
+    assert 'policy={"ref": "semantic"}' in caplog.text
+    policies = ["support", "semantic", {"ref": "semantic"}]
+    chosen = [store.context(next(IDS)).update(policy=each).policy for each in policies]
+    assert [each.get("ref") for each in chosen] == ["support", None, "semantic"]
 
 
 @pytest.mark.slow  # npm installs the SDKs that the client is tested with

@@ -104,7 +104,7 @@ def test_a_gateway_is_deployed_reported_and_removed(
 
         operator.wish(replicas=1)
         await operator.rest(1)
-        operator.wish(replicas=1, gateway=GATEWAY)
+        operator.wish(replicas=1, gateway={**GATEWAY, "policyRef": {"name": "agent"}})
         await operator.reconcile()
         assert await reasons_with(0) == ["GatewayDown", "GatewayDown"]
         assert not [said for _, said in operator.events() if "GatewayHealthy" in said]
@@ -113,6 +113,7 @@ def test_a_gateway_is_deployed_reported_and_removed(
         template = found["spec"]["template"]
         options = gateway_command.make_context("", template["spec"]["containers"][0]["args"][1:])
         assert options.params["url"] == operator.status["endpoints"]["client"]
+        assert options.params["policy"] == {"ref": "agent"}
         assert len(kubernetes.all("PodDisruptionBudget")) == 2
 
         at = {"name": "demo-gateway-1-a", "namespace": found["metadata"]["namespace"]}

@@ -3,6 +3,8 @@
     policy: Policy = {"strategy": "last_n", "config": {"limit": 60}}
     store.context("chat-42", policy=policy)
 
+A string is one of `SIMPLE_STRATEGIES`, or else the name of a stored policy.
+
 The server checks the values. A wrong one raises `InvalidRequest`.
 """
 
@@ -13,6 +15,9 @@ if sys.version_info >= (3, 11):
     from typing import NotRequired, Required, TypedDict
 else:
     from typing_extensions import NotRequired, Required, TypedDict
+
+SIMPLE_STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
+"""The strategies that need no config, so that their name alone is a policy."""
 
 
 class SkipPartsOption(TypedDict, total=False):
@@ -191,6 +196,12 @@ class WebhookPolicy(_WithRecall):
     config: WebhookConfig
 
 
+class PolicyRef(TypedDict):
+    """A stored policy, even if it has the name of a strategy."""
+
+    ref: str
+
+
 Policy: TypeAlias = (
     LastNPolicy
     | AutoPolicy
@@ -199,5 +210,11 @@ Policy: TypeAlias = (
     | ManualPolicy
     | SummarizePolicy
     | WebhookPolicy
+    | PolicyRef
 )
 """How a window is compacted."""
+
+
+def policy_named(name: str) -> dict[str, str]:
+    """The policy that a string stands for, as the HTTP API takes it."""
+    return {"strategy": name} if name in SIMPLE_STRATEGIES else {"ref": name}

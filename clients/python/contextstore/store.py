@@ -17,6 +17,7 @@ from contextstore.core.contexts import (
     WindowRead,
     build_settings,
     key_info,
+    warn_if_shadowed,
 )
 from contextstore.core.errors import Unavailable
 from contextstore.core.exchange import (
@@ -136,7 +137,7 @@ class Store:
     ) -> "Context":
         """One conversation. This sends nothing: the context begins with its first message.
 
-            chat = store.context("chat-42", model="gpt-5.2", policy={"strategy": "last_n"})
+            chat = store.context("chat-42", model="gpt-5.2", policy="last_n")
 
         Each append and each window of this object has these settings, whatever other calls ask for.
         What it leaves out is the context's own: from `update`, or from the call that created it.
@@ -149,7 +150,9 @@ class Store:
             tokenizer: What counts the tokens, such as `o200k_base`. By default `model` decides.
             trigger_ratio: The share of the budget above which the window is compacted, in (0, 1].
             target_ratio: The share that a compaction leaves. It must be below `trigger_ratio`.
-            policy: The name of a stored policy, or a strategy such as `{"strategy": "last_n"}`.
+            policy: `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
+                `{"strategy": "last_n", "config": {"limit": 60}}`. Any other string names a stored
+                policy, and `{"ref": name}` always does.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set, so
                 this never undoes a rename. `update` changes them.
             model: The model that gets the windows. It decides how tokens are counted.
@@ -403,6 +406,7 @@ class Store:
         content = body if body is None or isinstance(body, bytes) else encode(body)
         request = Request(method, path, content, key, content_type)
         response = self._run(self._shared.exchange.send(request))
+        warn_if_shadowed(method, path)
         is_json = response.headers.get("Content-Type", "").startswith("application/json")
         return response.json() if is_json else response.body
 

@@ -6,8 +6,8 @@
  * The server checks the values. A wrong one throws `InvalidRequest`.
  */
 
-/** How a window is compacted, and what returns to it. */
-export type Policy = Strategy & { recall?: Recall };
+/** How a window is compacted, and what returns to it. `ref` names a stored policy. */
+export type Policy = (Strategy & { recall?: Recall }) | { ref: string };
 
 /** Brings back messages that have left the window, as a block before a user's message. */
 export interface Recall {

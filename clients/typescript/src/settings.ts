@@ -19,7 +19,11 @@ export interface Settings {
   targetRatio?: number;
   /** What counts the tokens, such as `o200k_base`. By default `model` decides. */
   tokenizer?: string;
-  /** The name of a stored policy, or a strategy such as `{ strategy: "semantic" }`. */
+  /**
+   * `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
+   * `{ strategy: "last_n", config: { limit: 60 } }`. Any other string names a stored policy, and
+   * `{ ref: name }` always does.
+   */
   policy?: string | Policy;
   /**
    * JSON values, at most 16 KiB. `store.context` sets only fields that the context lacks, so it
@@ -40,6 +44,13 @@ export interface Settings {
   retention?: string | null;
 }
 
+/** The strategies that need no config, so that their name alone is a policy. */
+const SIMPLE_STRATEGIES = ["auto", "agent", "last_n", "semantic", "manual"];
+
+function policyNamed(name: string): object {
+  return SIMPLE_STRATEGIES.includes(name) ? { strategy: name } : { ref: name };
+}
+
 /** The settings by their names in the API. */
 export function toApiFields(settings: Settings): Record<string, unknown> {
   const { model, budget, tokenizer, policy, metadata, instructions, tools } = settings;
@@ -50,7 +61,7 @@ export function toApiFields(settings: Settings): Record<string, unknown> {
     tokenizer,
     trigger_ratio: settings.triggerRatio,
     target_ratio: settings.targetRatio,
-    policy: typeof policy === "string" ? { ref: policy } : policy,
+    policy: typeof policy === "string" ? policyNamed(policy) : policy,
     metadata,
     instructions,
     tools: tools && toolsAsJson(tools),

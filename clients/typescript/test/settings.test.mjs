@@ -101,3 +101,19 @@ test("the settings have the names of fit", async () => {
   const { tokenizer, trigger_ratio, target_ratio } = await chat.info();
   assert.deepEqual([tokenizer, trigger_ratio, target_ratio], ["cl100k_base", 0.8, 0.3]);
 });
+
+test("a string is a strategy that needs no config, or else a stored policy", async () => {
+  for (const [name, strategy] of Object.entries({ helpdesk: "manual", semantic: "last_n" })) {
+    await fetch(`${process.env.CONTEXTSTORE_URL?.split(",")[0]}/v1/policies/${name}`, {
+      method: "PUT",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify({ strategy }),
+    });
+  }
+  const chosen = [];
+  for (const policy of ["agent", "helpdesk", "semantic", { ref: "semantic" }]) {
+    chosen.push((await newChat().update({ policy })).policy.ref);
+  }
+  assert.deepEqual(chosen, [undefined, "helpdesk", undefined, "semantic"]);
+  await assert.rejects(newChat({ policy: "skip_parts" }).append(QUESTION), /"config": {"kinds"/);
+});

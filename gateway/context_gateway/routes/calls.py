@@ -18,6 +18,7 @@ from context_gateway.protocol.errors import ApiError, Json, Overflow, invalid, n
 from context_gateway.protocol.ids import digest_text
 from context_gateway.protocol.items import as_listed
 from context_gateway.services import Services
+from contextstore.policies import SIMPLE_STRATEGIES
 
 logger = logging.getLogger(__name__)
 
@@ -104,7 +105,12 @@ def as_api_error(error: Exception) -> ApiError:
         ):
             return Overflow("Shorten the instructions or the tools.", None)
         case contextstore.NotFound(code="policy_not_found"):
-            return ApiError(500, error.code, f"The gateway's --policy is wrong. {error.message}")
+            message = (
+                f"The gateway's --policy is wrong. {error.message} Use one of"
+                f" {', '.join(SIMPLE_STRATEGIES)}, or store a policy with its strategy and config:"
+                " PUT /v1/policies/NAME."
+            )
+            return ApiError(500, error.code, message)
         case contextstore.NotFound() | contextstore.Deleted():
             return ApiError(404, "not_found", "The chat was deleted during this request.")
         case contextstore.RateLimited():

@@ -1,5 +1,7 @@
 """The objects of `spec.gateway`: pods that serve OpenAI's API in front of a model's server."""
 
+import json
+
 from context_operator.resources import names, pods
 from context_operator.resources.spec import Cluster, GatewaySpec, Object
 
@@ -90,7 +92,8 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
         "secret-file": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "context-tokens": gateway.context_tokens,
         "model-family": gateway.model_family,
-        "policy": gateway.policy_ref and gateway.policy_ref.name,
+        # The bare name could be that of a strategy.
+        "policy": gateway.policy_ref and json.dumps({"ref": gateway.policy_ref.name}),
         "truncation": gateway.truncation,
         "drain-s": drain_s,
     }

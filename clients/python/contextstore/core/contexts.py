@@ -33,6 +33,7 @@ from contextstore.core.responses import (
     parse_response,
 )
 from contextstore.core.windows import Held, Key, WindowCache
+from contextstore.policies import SIMPLE_STRATEGIES, policy_named
 
 Instructions = str | Sequence[Mapping[str, Any]]
 """A system prompt: a text, or text blocks such as Anthropic's with `cache_control`."""
@@ -99,10 +100,22 @@ def build_settings(
             "tokenizer": tokenizer,
             "trigger_ratio": trigger_ratio,
             "target_ratio": target_ratio,
-            "policy": {"ref": policy} if isinstance(policy, str) else policy,
+            "policy": policy_named(policy) if isinstance(policy, str) else policy,
             "metadata": metadata,
         }
     )
+
+
+def warn_if_shadowed(method: str, path: str) -> None:
+    """Warn if a request has stored a policy whose name, as a string, means a strategy."""
+    folder, _, name = path.partition("?")[0].rpartition("/")
+    if method.upper() == "PUT" and folder == "/v1/policies" and name in SIMPLE_STRATEGIES:
+        logger.warning(
+            'policy="%s" means the built-in strategy, not the policy that you have stored. Use'
+            ' policy={"ref": "%s"}, or store it under another name.',
+            name,
+            name,
+        )
 
 
 def context_path(context_id: Any, prefix: str) -> str:

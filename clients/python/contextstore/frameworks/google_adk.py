@@ -68,7 +68,7 @@ class ContextStoreSessionService(BaseSessionService):
     Args:
         store: The client.
         budget: Maximum size of a session's window in tokens.
-        policy: The name of a policy, or a strategy with its config.
+        policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
             gets the id of the user.
         retention: Time without a write after which a context is purged, such as `30d`.

@@ -62,7 +62,7 @@ class ContextStoreHistory(AbstractCapability[Any]):
         store: The client.
         budget: Maximum size of the window in tokens; by default what `model` takes.
         model: The model that gets the window.
-        policy: The name of a policy, or a strategy with its config.
+        policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of the context, such as the user by whom `erase` finds it.
         retention: Time without a write after which a context is purged, such as `30d`.
     """

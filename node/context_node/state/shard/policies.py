@@ -23,6 +23,7 @@ from context_node.state.api.searches import Recall
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.state.shard.context import Config, ContextMeta
 from context_node.state.shard.preamble_changes import not_counted
+from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
 from context_windows.compaction.strategies import (
     DEFAULT_STRATEGY,
@@ -227,10 +228,7 @@ def _named(spec: PolicySpec, policies: dict[str, Policy]) -> Policy | None:
         return None
     policy = policies.get(spec.ref)
     if policy is None:
-        advice = "create it first."
-        if spec.ref in STRATEGY_NAMES:
-            advice = f'for the strategy of that name, give the policy {{"strategy": "{spec.ref}"}}.'
-        raise PolicyNotFound(f"There is no policy {spec.ref!r}; {advice}", name=spec.ref)
+        raise PolicyNotFound(f"There is no policy {spec.ref!r}; {_advice(spec.ref)}", name=spec.ref)
     if policy.record.deleted:
         raise PolicyDeleted(
             f"Policy {spec.ref!r} is deleted and takes no new contexts.", name=spec.ref
@@ -325,3 +323,16 @@ def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
 def merge_patch(target: bytes, patch: bytes) -> bytes:
     """RFC 7396 merge of two JSON objects, as compact JSON."""
     return encode_json(merged(msgspec.json.decode(target), msgspec.json.decode(patch)))
+
+
+def _advice(name: str) -> str:
+    """What to do about a reference to a policy that does not exist."""
+    if name in COMPACTORS:
+        return (
+            f'the strategy of that name needs a stored policy: send {{"strategy": "{name}",'
+            ' "config": {...}} to PUT /v1/policies/NAME, and then use that name.'
+        )
+    if name in STRATEGY_NAMES:
+        config = ', "config": {"kinds": ["reasoning"]}' if name == "skip_parts" else ""
+        return f'for the strategy of that name, give the policy {{"strategy": "{name}"{config}}}.'
+    return "create it first."

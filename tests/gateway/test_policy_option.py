@@ -1,0 +1,59 @@
+"""`--policy` means what `policy` means in the clients."""
+
+import pytest
+from click.testing import CliRunner
+
+from context_gateway.process import gateway as command
+from contextstore import Store
+from support.gateway.gateways import context_of, running_gateway
+from support.gateway.model_server import Json, Model
+from support.nodes.processes import RunningNode
+
+UPSTREAM = ["--upstream", "http://127.0.0.1:8080"]
+
+
+@pytest.mark.parametrize(
+    ("text", "policy"),
+    [
+        ("agent", {"strategy": "agent"}),
+        ("manual", {"strategy": "manual"}),
+        ("support", {"ref": "support"}),
+        ('{"ref": "agent"}', {"ref": "agent"}),
+    ],
+)
+def test_a_name_is_a_strategy_or_else_a_stored_policy(text: str, policy: Json):
+    assert command.make_context("", [*UPSTREAM, "--policy", text]).params["policy"] == policy
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("skip_parts", "needs a stored policy"),
+        ('{"ref": "agent"}', "Without --url"),
+        ('{"ref": "agent", "config": {}}', '{"ref": "NAME"}'),
+        ("{ref", '{"ref": "NAME"}'),
+    ],
+)
+def test_a_policy_that_cannot_work_stops_the_start(text: str, advice: str):
+    result = CliRunner().invoke(
+        command, [*UPSTREAM, "--policy", text], env={"CONTEXTSTORE_URL": ""}
+    )
+    assert result.exit_code == 2 and advice in result.output
+
+
+@pytest.mark.slow
+def test_a_stored_chat_gets_the_strategy(
+    model: Model, node: RunningNode, keys: dict[str, str], store: Store
+):
+    with running_gateway(node.url, model.url, "--policy", "last_n", key=keys["acme"]) as gateway:
+        policy = store.context(context_of(gateway.ask("Hello"))).info().policy
+    assert policy["strategy"] == "last_n" and "ref" not in policy
+
+
+@pytest.mark.slow
+def test_a_strategy_without_its_config_gets_an_error_that_says_what_to_do(
+    model: Model, node: RunningNode, keys: dict[str, str]
+):
+    with running_gateway(node.url, model.url, "--policy", "webhook", key=keys["acme"]) as gateway:
+        response = gateway.http.post("/responses", json={"model": "chat", "input": "Hello"})
+    assert "PUT /v1/policies/NAME" in response.json()["error"]["message"]
