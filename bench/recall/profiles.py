@@ -74,7 +74,7 @@ def talk(llama: httpx.Client, chat: Context, said: str) -> list[str]:
     """One turn. Returns the results of the tools."""
     window, results = chat.step("openai", {"role": "user", "content": said}), []
     for _ in range(CALLS_MAX):
-        body = {**window, "max_tokens": 80}
+        body = {**window.request, "max_tokens": 80}
         answer = llama.post("/v1/chat/completions", json=body, timeout=300).raise_for_status()
         calls = chat.step("openai", answer.json()).waiting_calls
         if not calls:

@@ -60,7 +60,7 @@ async def answer(chat: AsyncContext, question: dict, response: web.StreamRespons
 
 async def speak(window: Window, response: web.StreamResponse) -> ParsedChatCompletion:
     """Let the model go on, and send its words to the page."""
-    async with model.chat.completions.stream(model=MODEL, **window) as stream:
+    async with model.chat.completions.stream(model=MODEL, **window.request) as stream:
         async for event in stream:
             if event.type == "content.delta":
                 await write(response, event.delta)

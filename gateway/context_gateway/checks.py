@@ -30,7 +30,8 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if not window.messages or (is_asked and window.ends_with == "assistant"):
         text = "The input has no question, and no output with the call_id of a waiting call."
         raise invalid(text, "input")
-    if request.tools and "tools" not in window and request.tool_choice not in ("auto", "none"):
+    has_tools = "tools" in arguments_of(window)
+    if request.tools and not has_tools and request.tool_choice not in ("auto", "none"):
         text = "The chat template of this model has no tools. Choose another, or check the"
         raise invalid(f"{text} gateway's --model-family.", "tool_choice")
     if window.over_budget and limit and window.used_tokens > limit:
@@ -41,6 +42,11 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if is_cut(last, window):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)
+
+
+def arguments_of(window: AnyWindow) -> Json:
+    """The window's part of a request to the model."""
+    return dict(window.request if isinstance(window, Window) else window)
 
 
 def is_cut(question: Json, window: AnyWindow) -> bool:

@@ -24,7 +24,7 @@ from context_gateway.chains.recognition import remember_turns
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import AnyWindow, check_window
+from context_gateway.checks import AnyWindow, arguments_of, check_window
 from context_gateway.fitting import BUDGET_MAX, budget_within, recorded_settings
 from context_gateway.limits import Caller, Room
 from context_gateway.protocol.bills import Bill, bill_for
@@ -232,7 +232,8 @@ class Turn:
             raise Overflow('Send less, or use truncation "auto".', room.limit)
         within = self._services.fitter.within
         messages, images = await within(room, window.messages, request.model)
-        body = {**request.options(has_tools="tools" in window), **window, "messages": messages}
+        arguments = {**arguments_of(window), "messages": messages}
+        body = {**request.options(has_tools="tools" in arguments), **arguments}
         if (wanted := request.body.max_output_tokens) is not None:
             body["max_tokens"] = room.ceiling(wanted, window.used_tokens)
         body |= {"stream": True, "stream_options": {"include_usage": True}}

@@ -53,7 +53,7 @@ def test_the_python_client_trusts_the_authority(url: str, monkeypatch: pytest.Mo
     monkeypatch.setenv("CONTEXTSTORE_CA_CERT", OTHER.certificate + AUTHORITY.certificate)
     asyncio.run(append())
     with Store(url, retry_s=0) as store:
-        assert store.context("python").window("openai")["messages"] == [message]
+        assert store.context("python").window("openai").messages == [message]
     monkeypatch.setenv("CONTEXTSTORE_CA_CERT", OTHER.certificate)
     with pytest.raises(Unavailable, match="certificate"):
         asyncio.run(append())

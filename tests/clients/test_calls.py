@@ -52,7 +52,7 @@ def test_a_search_takes_any_text_and_names_contexts_without_the_prefix(node: Run
 def test_a_window_is_the_arguments_of_the_sdks_call(chat: Context) -> None:
     chat.append({"role": "system", "content": "Be brief."}, QUESTION)
     windows = {
-        format: dict(chat.window(format))
+        format: chat.window(format).request
         for format in ("openai", "openai-responses", "anthropic", "gemini", "bedrock", "langchain")
     }
     assert windows["openai"] == {"messages": [{"role": "system", "content": "Be brief."}, QUESTION]}
@@ -73,17 +73,17 @@ def test_instructions_and_tools_are_among_the_arguments(store: Store, chat: Cont
     tools = [{"name": "ping", "input_schema": {"type": "object"}}]
     chat = store.context(chat.id, instructions="Be brief.", tools=tuple(tools))
     chat.append(QUESTION)
-    assert chat.window("anthropic")["tools"] == tools == chat.info().tools
-    assert set(chat.window("openai")) == {"messages", "tools"}
-    assert set(chat.window("openai-responses")) == {"instructions", "input", "tools"}
-    assert set(chat.window("bedrock")) == {"system", "messages", "toolConfig"}
-    assert set(chat.window("gemini")) == {"contents", "config"}
-    assert set(chat.window("gemini")["config"]) == {"system_instruction", "tools"}
+    assert chat.window("anthropic").request["tools"] == tools == chat.info().tools
+    assert set(chat.window("openai").request) == {"messages", "tools"}
+    assert set(chat.window("openai-responses").request) == {"instructions", "input", "tools"}
+    assert set(chat.window("bedrock").request) == {"system", "messages", "toolConfig"}
+    assert set(chat.window("gemini").request) == {"contents", "config"}
+    assert set(chat.window("gemini").request["config"]) == {"system_instruction", "tools"}
 
     assert chat.update(instructions="Be kind.").version == 2
     assert chat.update(instructions="Be kind.", tools=tools).version == 2
     assert chat.update(tools=None).instructions == "Be kind."
-    assert set(chat.window("openai")) == {"messages"}
+    assert set(chat.window("openai").request) == {"messages"}
 
 
 def test_boto3_gives_and_gets_bytes(chat: Context) -> None:
@@ -95,7 +95,7 @@ def test_boto3_gives_and_gets_bytes(chat: Context) -> None:
 
     chat.append(asked, {"output": {"message": answer}, "stopReason": "tool_use", "usage": {}})
 
-    assert dict(chat.window("bedrock")) == {"system": [], "messages": [asked, answer]}
+    assert chat.window("bedrock").request == {"system": [], "messages": [asked, answer]}
     assert list(chat.history("bedrock")) == [asked, answer]
     assert next(chat.follow(format="bedrock")) == asked
 

@@ -51,7 +51,7 @@ class Traffic:
         self.responses.clear()
         for id in itertools.islice(NEW_IDS, 20):
             assert store.context(id).append(HELLO).seq == 1
-            assert store.context(id).window("openai")["messages"] == [HELLO]
+            assert store.context(id).window("openai").messages == [HELLO]
         return sum(map(is_forwarded, self.responses))
 
     def to(self, url: str) -> list[httpx.Request]:

@@ -81,7 +81,7 @@ def test_a_step_with_unchanged_settings_is_one_request_without_the_tools(
     with Store(urls[0], discover=False, http=http) as store:
         window = store.context(id, **settings).step("openai", ANSWER, QUESTION)
 
-    assert ("tools" in window) == (settings is ENGLISH)
+    assert ("tools" in window.request) == (settings is ENGLISH)
     assert len(requests) == 1 and b"Tracks a parcel" not in requests[0].content
 
 

@@ -3,7 +3,7 @@
 store = contextstore.Store()
 chat = store.context("chat-42", model="gpt-5.2")
 chat.append({"role": "user", "content": "Where is my order?"})
-answer = openai.chat.completions.create(model="gpt-5.2", **chat.window("openai"))
+answer = openai.chat.completions.create(model="gpt-5.2", **chat.window("openai").request)
 chat.append(answer)
 
 `AsyncStore` has the same calls for programs with an event loop.

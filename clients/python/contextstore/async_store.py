@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from urllib.parse import urlencode
 
 import anyio
@@ -35,6 +35,7 @@ from contextstore.core.exchange import (
 from contextstore.core.following import Follower
 from contextstore.core.messages import Branch, Media, encode
 from contextstore.core.options import shared, timeout_for
+from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -59,7 +60,17 @@ from contextstore.core.searches import SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
+from contextstore.formats import (
+    AnthropicRequest,
+    BedrockRequest,
+    GeminiRequest,
+    OpenAIRequest,
+    OpenAIResponsesRequest,
+)
 from contextstore.policies import Policy
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 T = TypeVar("T")
 PAGE = 500
@@ -489,7 +500,7 @@ class AsyncContext:
     """One conversation, made by `AsyncStore.context`.
 
         window = await chat.step("openai", {"role": "user", "content": "Where is my order?"})
-        answer = await openai.chat.completions.create(model="gpt-5.2", **window)
+        answer = await openai.chat.completions.create(model="gpt-5.2", **window.request)
         await chat.append(answer, window=window)
 
     A seq is the position of a message in the history, from 1. A version counts the changes of the
@@ -565,6 +576,28 @@ class AsyncContext:
             )
         )
 
+    @overload
+    async def window(
+        self, format: Literal["openai"], **options: "Unpack[WindowOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    async def window(
+        self, format: Literal["openai-responses"], **options: "Unpack[WindowOptions]"
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    async def window(
+        self, format: Literal["anthropic"], **options: "Unpack[WindowOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    async def window(
+        self, format: Literal["gemini"], **options: "Unpack[WindowOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    async def window(
+        self, format: Literal["bedrock"], **options: "Unpack[WindowOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    async def window(self, format: str, **options: "Unpack[WindowOptions]") -> Window[Any]: ...
     async def window(
         self,
         format: str,
@@ -578,9 +611,10 @@ class AsyncContext:
         segments: bool = True,
         cache_marks: bool = True,
     ) -> Window:
-        """The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
+        """The input for the model, with the `request` for its SDK (`POST /contexts/{id}/context`).
 
-            await openai.chat.completions.create(model="gpt-5.2", **await chat.window("openai"))
+            window = await chat.window("openai")
+            await openai.chat.completions.create(model="gpt-5.2", **window.request)
 
         Args:
             format: `openai`, `openai-responses`, `anthropic`, `gemini`, `bedrock`, `langchain`,
@@ -603,6 +637,30 @@ class AsyncContext:
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
         return await self._store._run(self._calls.window(read, if_version, at_version, explain))
 
+    @overload
+    async def step(
+        self, format: Literal["openai"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["openai-responses"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    async def step(
+        self, format: str, *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[Any]: ...
     async def step(
         self,
         format: str,
@@ -1195,6 +1253,33 @@ class AsyncTurn:
         """
         await self._store._run(self._calls.append(messages, window))
 
+    @overload
+    async def step(
+        self, format: Literal["openai"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    async def step(
+        self,
+        format: Literal["openai-responses"],
+        *messages: Any,
+        **options: "Unpack[TurnStepOptions]",
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    async def step(
+        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    async def step(
+        self, format: str, *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[Any]: ...
     async def step(
         self,
         format: str,

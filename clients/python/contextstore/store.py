@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from urllib.parse import urlencode
 
 from contextstore.core import history_tools, lists, searches
@@ -33,6 +33,7 @@ from contextstore.core.exchange import (
 from contextstore.core.following import Follower
 from contextstore.core.messages import Branch, Media, encode
 from contextstore.core.options import shared, timeout_for
+from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -57,7 +58,17 @@ from contextstore.core.searches import SearchResults
 from contextstore.core.transports import HttpClient, transport
 from contextstore.core.turns import TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
+from contextstore.formats import (
+    AnthropicRequest,
+    BedrockRequest,
+    GeminiRequest,
+    OpenAIRequest,
+    OpenAIResponsesRequest,
+)
 from contextstore.policies import Policy
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 T = TypeVar("T")
 PAGE = 500
@@ -483,7 +494,7 @@ class Context:
     """One conversation, made by `Store.context`.
 
         window = chat.step("openai", {"role": "user", "content": "Where is my order?"})
-        answer = openai.chat.completions.create(model="gpt-5.2", **window)
+        answer = openai.chat.completions.create(model="gpt-5.2", **window.request)
         chat.append(answer, window=window)
 
     A seq is the position of a message in the history, from 1. A version counts the changes of the
@@ -559,6 +570,28 @@ class Context:
             )
         )
 
+    @overload
+    def window(
+        self, format: Literal["openai"], **options: "Unpack[WindowOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    def window(
+        self, format: Literal["openai-responses"], **options: "Unpack[WindowOptions]"
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    def window(
+        self, format: Literal["anthropic"], **options: "Unpack[WindowOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    def window(
+        self, format: Literal["gemini"], **options: "Unpack[WindowOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    def window(
+        self, format: Literal["bedrock"], **options: "Unpack[WindowOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    def window(self, format: str, **options: "Unpack[WindowOptions]") -> Window[Any]: ...
     def window(
         self,
         format: str,
@@ -572,9 +605,10 @@ class Context:
         segments: bool = True,
         cache_marks: bool = True,
     ) -> Window:
-        """The input for the model, as the arguments of its SDK (`POST /contexts/{id}/context`).
+        """The input for the model, with the `request` for its SDK (`POST /contexts/{id}/context`).
 
-            openai.chat.completions.create(model="gpt-5.2", **chat.window("openai"))
+            window = chat.window("openai")
+            openai.chat.completions.create(model="gpt-5.2", **window.request)
 
         Args:
             format: `openai`, `openai-responses`, `anthropic`, `gemini`, `bedrock`, `langchain`,
@@ -597,6 +631,30 @@ class Context:
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
         return self._store._run(self._calls.window(read, if_version, at_version, explain))
 
+    @overload
+    def step(
+        self, format: Literal["openai"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["openai-responses"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    def step(
+        self, format: str, *messages: Any, **options: "Unpack[StepOptions]"
+    ) -> Window[Any]: ...
     def step(
         self,
         format: str,
@@ -1185,6 +1243,33 @@ class Turn:
         """
         self._store._run(self._calls.append(messages, window))
 
+    @overload
+    def step(
+        self, format: Literal["openai"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[OpenAIRequest]: ...
+    @overload
+    def step(
+        self,
+        format: Literal["openai-responses"],
+        *messages: Any,
+        **options: "Unpack[TurnStepOptions]",
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[AnthropicRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[GeminiRequest]: ...
+    @overload
+    def step(
+        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[BedrockRequest]: ...
+    @overload
+    def step(
+        self, format: str, *messages: Any, **options: "Unpack[TurnStepOptions]"
+    ) -> Window[Any]: ...
     def step(
         self,
         format: str,

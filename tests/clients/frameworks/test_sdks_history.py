@@ -14,15 +14,15 @@ def ask(format: str, window: Any, tools: list[Any]) -> Any:
     if format == "anthropic":
         with Anthropic() as claude:
             return claude.messages.create(
-                model="claude-opus-4-5", max_tokens=99, tools=tools, **window
+                model="claude-opus-4-5", max_tokens=99, tools=tools, **window.request
             )
     if format == "gemini":
         with genai.Client() as gemini:
-            given = {"contents": window["contents"], "config": {"tools": tools}}
+            given = {"contents": window.messages, "config": {"tools": tools}}
             return gemini.models.generate_content(model="gemini-3-pro", **given)
     with OpenAI() as openai:
         api = openai.chat.completions if format == "openai" else openai.responses
-        return api.create(model="gpt-5.2", tools=tools, **window)
+        return api.create(model="gpt-5.2", tools=tools, **window.request)
 
 
 @pytest.mark.parametrize("format", ["openai", "openai-responses", "anthropic", "gemini"])

@@ -66,7 +66,7 @@ def _has_own_time(served: Json, messages: Sequence[Json]) -> bool:
 
 
 def _check(window: FittedWindow, served: Json, where: str) -> None:
-    assert _json(window) == _json(Window(served)), f"another request: {where}"
+    assert _json(window) == _json(Window(served).request), f"another request: {where}"
     facts = served["used_tokens"], served["over_budget"], served.get("waits_for", [])
     assert (window.used_tokens, window.over_budget, window.waits_for) == facts, where
     states = {

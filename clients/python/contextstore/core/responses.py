@@ -1,11 +1,18 @@
 """What calls return."""
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 A = TypeVar("A")
+
+if TYPE_CHECKING:  # The standard TypeVar takes a default only from Python 3.13 on.
+    import typing_extensions
+
+    Request_co = typing_extensions.TypeVar("Request_co", covariant=True, default=Any)
+else:
+    Request_co = TypeVar("Request_co", covariant=True)
 
 
 @dataclass(frozen=True)
@@ -183,13 +190,11 @@ def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:
     return kind(**{name: value for name, value in body.items() if name in names})
 
 
-class Window(Mapping[str, Any]):
-    """What the model gets: the arguments of the SDK's call, with the facts as attributes.
+class Window(Generic[Request_co]):
+    """What the model gets: the `request` for its SDK, and facts about it.
 
-        client.chat.completions.create(model=model, **window)
+        client.chat.completions.create(model=model, **window.request)
 
-    It has `messages` (openai, anthropic, bedrock, langchain), `input` (openai-responses) or
-    `contents` (gemini), and the instructions and tools where the SDK takes them.
     `docs/using/windows.md` explains the attributes.
     """
 
@@ -201,26 +206,24 @@ class Window(Mapping[str, Any]):
         names = ("system", "instructions", "messages", "input", "tools", "toolConfig")
         self._arguments: dict[str, Any] = {name: body[name] for name in names if name in body}
         if "contents" in body:
-            # An own `config` is `{**window["config"], "temperature": 0}`.
             config = {
                 name: body[name] for name in ("system_instruction", "tools") if body.get(name)
             }
             self._arguments = {"contents": body["contents"], "config": config}
-
-    def __getitem__(self, name: str) -> Any:
-        return self._arguments[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._arguments)
-
-    def __len__(self) -> int:
-        return len(self._arguments)
 
     def __repr__(self) -> str:
         return (
             f"<Window version={self.version} messages={len(self.messages)}"
             f" tokens={self.used_tokens}/{self.token_budget}>"
         )
+
+    @property
+    def request(self) -> Request_co:
+        """The arguments of the SDK's call, with the type that `contextstore.formats` has for it.
+
+        It has `messages` (openai, anthropic, bedrock, langchain), `input` (openai-responses) or
+        `contents` (gemini), and the instructions and tools where the SDK takes them."""
+        return cast(Request_co, self._arguments)
 
     @property
     def messages(self) -> list[dict[str, Any]]:

@@ -1,0 +1,43 @@
+"""The keyword arguments of the calls that return a window, for their overloads by format."""
+
+from typing import TypedDict
+
+from contextstore.core.contexts import MessageName
+from contextstore.core.responses import Window
+
+
+class _ReadOptions(TypedDict, total=False):
+    model: str | None
+    model_family: str | None
+    budget: int | None
+    cache_marks: bool
+
+
+class WindowOptions(_ReadOptions, total=False):
+    """The keyword arguments of `Context.window`."""
+
+    if_version: int | None
+    at_version: int | None
+    explain: bool
+    segments: bool
+
+
+class TurnStepOptions(_ReadOptions, total=False):
+    """The keyword arguments of `Turn.step`."""
+
+    window: Window | None
+
+
+class StepOptions(TurnStepOptions, total=False):
+    """The keyword arguments of `Context.step`."""
+
+    explain: bool
+    segments: bool
+    message_format: str | None
+    if_version: int | None
+    if_seq: int | None
+    key: str | None
+    parent: MessageName | None
+    replaces: MessageName | None
+    recall: bool | None
+    create: bool | None
