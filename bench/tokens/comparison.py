@@ -16,7 +16,7 @@ import tomllib
 from pathlib import Path
 
 from context_windows import tokens
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 
 ROOT = Path(__file__).resolve().parents[2]
 TEXTS = ROOT / "tests/tokens/texts.toml"
@@ -110,7 +110,7 @@ def main() -> None:
     for name, group in groups.items():
         row = f"{name:16}"
         for family, model in MODELS.items():
-            tokenizer = model_named(model).tokenizer
+            tokenizer = model_profile(model).tokenizer
             ours = sum(tokens.count_text(tokenizer, text) for text in group)
             theirs = sum(real[family][start : start + len(group)])
             lowest[family] = min(lowest[family], ours / theirs)

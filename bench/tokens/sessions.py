@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from context_windows import tokens
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
 Json = dict[str, Any]
@@ -67,7 +67,7 @@ def main() -> None:
     for model, added, billed in (step for path in paths for step in steps(path)):
         messages = [blocks for message in added if (blocks := as_blocks(message)) is not None]
         if len(messages) == len(added):
-            tokenizer = model_named(model).tokenizer
+            tokenizer = model_profile(model).tokenizer
             costs = [sum(tokens.count_parts(tokenizer, blocks, model)) for blocks in messages]
             pairs.append((sum(costs) + MESSAGE_OVERHEAD_TOKENS * len(costs), billed))
     if not pairs:

@@ -18,7 +18,7 @@ from context_windows import formats
 from context_windows.formats.usage import input_tokens, is_summed
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import preamble_sizes, prepare_all
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.preambles import Preamble
@@ -89,7 +89,7 @@ def count(exchange: Exchange) -> tuple[str, int] | None:
         read = formats.read(exchange.messages, exchange.format)
     except formats.FormatError:
         return None
-    tokenizer = model_named(exchange.model).tokenizer
+    tokenizer = model_profile(exchange.model).tokenizer
     messages = [NewMessage(each.role, each.parts, source=each.source) for each in read]
     shard = StoredShard(Defaults())
     shard.put(token_budget=10_000_000)

@@ -83,7 +83,7 @@ def compare_caches(messages: list[Json], **settings: Any) -> None:
     middle = len(messages) // 2
     for history in (messages, [*messages[:middle], EDITED, *messages[middle + 1 :]]):
         warm, cold = fit(history, **settings), fit(history, cache=Cache(0), **settings)
-        assert (repr(dict(warm)), warm.omitted) == (repr(dict(cold)), cold.omitted), settings
+        assert (repr(warm.request), warm.omitted) == (repr(cold.request), cold.omitted), settings
 
 
 if __name__ == "__main__":

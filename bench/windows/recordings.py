@@ -199,8 +199,8 @@ def _events(stream: str) -> list[Json]:
 
 
 def _chat_stream(stream: str) -> Json:
-    from openai.lib.streaming.chat import ChatCompletionStreamState  # type: ignore[import-not-found]
-    from openai.types.chat import ChatCompletionChunk  # type: ignore[import-not-found]
+    from openai.lib.streaming.chat import ChatCompletionStreamState
+    from openai.types.chat import ChatCompletionChunk
 
     state = ChatCompletionStreamState()
     events = [event for event in _events(stream) if "choices" in event]
@@ -219,7 +219,7 @@ def _responses_stream(stream: str) -> Json:
 
 
 def _anthropic_stream(stream: str) -> Json:
-    import anthropic  # type: ignore[import-not-found]
+    import anthropic
     import httpx2
 
     stream = stream.replace("event: data\ndata: [DONE]\n", "")  # OpenRouter's, on which it raises

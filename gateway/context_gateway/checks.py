@@ -3,11 +3,10 @@
 from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.protocol.items import content_text
 from context_gateway.protocol.requests import Request
-from context_windows import FittedWindow
-from context_windows.formats.omissions import OmissionCode
+from context_windows import FittedWindow, OmissionCode
 from contextstore import Window
 
-AnyWindow = Window | FittedWindow
+AnyWindow = Window | FittedWindow[Json]
 """From the store, or from the library."""
 
 KEPT_SHARE_MIN = 0.9
@@ -30,7 +29,7 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if not window.messages or (is_asked and window.ends_with == "assistant"):
         text = "The input has no question, and no output with the call_id of a waiting call."
         raise invalid(text, "input")
-    has_tools = "tools" in arguments_of(window)
+    has_tools = "tools" in window.request
     if request.tools and not has_tools and request.tool_choice not in ("auto", "none"):
         text = "The chat template of this model has no tools. Choose another, or check the"
         raise invalid(f"{text} gateway's --model-family.", "tool_choice")
@@ -42,11 +41,6 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if is_cut(last, window):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)
-
-
-def arguments_of(window: AnyWindow) -> Json:
-    """The window's part of a request to the model."""
-    return dict(window.request if isinstance(window, Window) else window)
 
 
 def is_cut(question: Json, window: AnyWindow) -> bool:

@@ -133,7 +133,7 @@ class Completion:
         self.report = _report(window, is_without_images=messages is not window.messages)
         return self._as_prompt({**ceilings, "messages": messages}, window.used_tokens, images)
 
-    async def _window(self, budget: int | None) -> FittedWindow:
+    async def _window(self, budget: int | None) -> FittedWindow[Json]:
         request = self._request
         given = {"model": request.model, "instructions": None, "tools": request.tools}
         window = await self._services.fitter.fit(
@@ -143,7 +143,7 @@ class Completion:
             check_files(window)
         return window
 
-    def _lacks_question(self, window: FittedWindow) -> bool:
+    def _lacks_question(self, window: FittedWindow[Json]) -> bool:
         last = self._request.messages[-1]
         return last.get("role") == "user" and bool(window.messages) and is_cut(last, window)
 
@@ -160,7 +160,7 @@ class Completion:
             services.recorder.record(self._tenant, chat)
 
 
-def _report(window: FittedWindow, *, is_without_images: bool) -> dict[str, str]:
+def _report(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str, str]:
     codes = Counter(each["code"] for each in window.omitted)
     codes["media_over_limit"] += is_without_images
     omitted = ", ".join(f"{code}={count}" for code, count in sorted((+codes).items()))

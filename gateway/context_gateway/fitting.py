@@ -5,6 +5,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from typing import cast
 from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
@@ -14,12 +15,15 @@ from context_gateway.checks import check_files
 from context_gateway.limits import Room
 from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.settings import Settings
-from context_windows import ApiError, Cache, FittedWindow, Unprocessable
-from context_windows.api.settings import UNLIMITED, read_settings
-from context_windows.api.windows import fitted_window
-from context_windows.compaction.compactors import COMPACTORS
-from context_windows.compaction.options import StrategyConfig
-from context_windows.compaction.strategies import DEFAULT_NAME
+from context_windows import (
+    UNLIMITED,
+    ApiError,
+    Cache,
+    FittedWindow,
+    StrategyConfig,
+    Unprocessable,
+    fit,
+)
 from contextstore import Unavailable
 
 POLICY_S = 5.0
@@ -28,6 +32,13 @@ POLICY_S = 5.0
 BUDGET_MAX = 10_000_000
 """The largest that the store takes, for a window that must lose nothing."""
 
+ITEMS_MAX = 10_000
+"""The most messages that a window can have."""
+
+_SUMMARIZING = ("summarize", "webhook")
+"""The strategies that only the store can run."""
+
+_CHAT: Json = {"format": "openai", "cache_marks": False}
 _OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_ratio")
 
 
@@ -58,7 +69,7 @@ class Fitter:
 
     async def fit(
         self, history: Sequence[Json], named: Json | None, **given: object
-    ) -> FittedWindow:
+    ) -> FittedWindow[Json]:
         """The window under a `named_policy`. `given` are arguments of `fit`, which override its
         settings. Without a `budget` the window has everything."""
         settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
@@ -74,7 +85,7 @@ class Fitter:
             messages = window.messages
         return messages, _count_images(messages)
 
-    async def _fit(self, history: Sequence[Json], given: Json) -> FittedWindow:
+    async def _fit(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
         given = {**given, "budget": given.get("budget") or UNLIMITED}
         try:
             return await in_thread(partial(self._window, history, given))
@@ -83,10 +94,14 @@ class Fitter:
         except ApiError as error:
             raise invalid(error.message) from None
 
-    def _window(self, history: Sequence[Json], given: Json) -> FittedWindow:
-        """`fit` without its warnings: the gateway knows the limit of its model better."""
-        settings = read_settings(self._cache, model_family=self._settings.model_family, **given)
-        return fitted_window(history, settings, self._cache)
+    def _window(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
+        # The gateway knows the limit of its model better than the library's warnings do.
+        own: Json = {
+            "model_family": self._settings.model_family,
+            "cache": self._cache,
+            "warn": False,
+        }
+        return cast(FittedWindow[Json], fit(history, **_CHAT | own | given))
 
     async def _read_policy(self, tenant: Tenant) -> Json | None:
         if self._settings.policy:
@@ -99,10 +114,10 @@ class Fitter:
 
 def chosen_policy(named: Json | None) -> Json:
     """The strategy for a history that a request carries."""
-    strategy, config = (named["strategy"], named.get("config", {})) if named else (DEFAULT_NAME, {})
-    if strategy in COMPACTORS:  # The history is not the store's to summarize.
-        options = config.keys() & StrategyConfig.__struct_fields__
-        strategy, config = DEFAULT_NAME, {name: config[name] for name in options}
+    strategy, config = (named["strategy"], named.get("config", {})) if named else ("auto", {})
+    if strategy in _SUMMARIZING:  # The history is not the store's to summarize.
+        options = config.keys() & StrategyConfig.__optional_keys__
+        strategy, config = "auto", {name: config[name] for name in options}
     return {"strategy": strategy, "config": config}
 
 

@@ -3,7 +3,7 @@
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 
 from context_gateway.protocol.bills import Bill
-from context_windows.formats.usage import read_counts
+from context_windows import read_usage
 
 PREFIX = "contextstore_gateway"
 
@@ -41,7 +41,7 @@ class Metrics:
 
     def count_tokens(self, bill: Bill) -> None:
         """Add the usage of an answer."""
-        counts = read_counts(bill.usage)
+        counts = read_usage(bill.usage)
         self.estimates.inc(int(bill.is_estimate))
         self.tokens.labels("input").inc(counts.input)
         self.tokens.labels("cached").inc(counts.cache_read)

@@ -24,8 +24,8 @@ from context_gateway.chains.recognition import remember_turns
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import AnyWindow, arguments_of, check_window
-from context_gateway.fitting import BUDGET_MAX, budget_within, recorded_settings
+from context_gateway.checks import AnyWindow, check_window
+from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, recorded_settings
 from context_gateway.limits import Caller, Room
 from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
@@ -42,9 +42,7 @@ from context_gateway.protocol.replays import replayed_events
 from context_gateway.protocol.requests import Request
 from context_gateway.services import Services
 from context_gateway.upstream import Prompt
-from context_windows import FittedWindow
-from context_windows.api.settings import ITEMS_MAX
-from context_windows.formats.acceptance import find_rules
+from context_windows import FittedWindow, model_profile
 from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
 
 UNANSWERED_RETENTION = "1d"
@@ -144,7 +142,7 @@ class Turn:
             # With a view, other callers may use the same chain.
             own_id = place.chain.id if place.chain and not place.view else random_text()
             self._caller = self._caller._replace(chat=own_id, history=())
-        if find_rules("openai", self._settings.model_family or self._request.model).tools:
+        if model_profile(self._settings.model_family or self._request.model).rules.tools:
             self._tools = [tool.definition for tool in self._request.tools.values()] or None
         self._room = await self._services.limits.room(self._caller)
         self._named = await self._services.fitter.named_policy(self._tenant)
@@ -192,7 +190,7 @@ class Turn:
             raise Overflow(advice, self._room.limit)
         return chain is not place.chain
 
-    async def _fitted(self, place: Place) -> FittedWindow:
+    async def _fitted(self, place: Place) -> FittedWindow[Json]:
         """The window from the library, for a request that stores nothing or has a view."""
         request, items = self._request, place.items
         if not request.names_stored:
@@ -232,7 +230,7 @@ class Turn:
             raise Overflow('Send less, or use truncation "auto".', room.limit)
         within = self._services.fitter.within
         messages, images = await within(room, window.messages, request.model)
-        arguments = {**arguments_of(window), "messages": messages}
+        arguments = {**window.request, "messages": messages}
         body = {**request.options(has_tools="tools" in arguments), **arguments}
         if (wanted := request.body.max_output_tokens) is not None:
             body["max_tokens"] = room.ceiling(wanted, window.used_tokens)

@@ -10,7 +10,7 @@ import pytest
 
 from context_windows.errors import InvalidFile
 from context_windows.exports.files import Conversation, ConversationFile, open_conversations
-from context_windows.formats.usage import read_counts
+from context_windows.formats.usage import read_usage
 
 Json = dict[str, Any]
 TIME = "2026-03-01T10:00:00.000Z"
@@ -86,7 +86,7 @@ def test_claude_codes_lines_of_one_answer_are_one_message_with_all_results() -> 
         *("tool: r1", "tool: r2", "user: The skill."),
     ]
     (usage,) = [each["usage"] for each in chat.messages if "usage" in each]
-    assert (usage["model"], *read_counts(usage)[:3]) == ("claude-opus-4-6", 103, 40, 100)
+    assert (usage["model"], *read_usage(usage)[:3]) == ("claude-opus-4-6", 103, 40, 100)
     assert {each["inserted_at"] for each in chat.messages} == {TIME}
     assert (chat.id, chat.left_out) == ("s1", {})
 
@@ -218,7 +218,7 @@ def test_codex_has_each_message_and_each_count_once() -> None:
     assert [each.get("metadata") for each in chat.messages[:3]] == [{"typed": False}] * 2 + [None]
     assert [part["input"] for part in chat.messages[3]["parts"][1:]] == [{"c": 1}, {"input": "+x"}]
     usages = [each["usage"] for each in chat.messages if "usage" in each]
-    assert [(each["model"], *read_counts(each)[:3]) for each in usages] == [
+    assert [(each["model"], *read_usage(each)[:3]) for each in usages] == [
         ("gpt-5.5", 100, 5, 60),
         ("gpt-5.5", 120, 2, 0),
     ]
@@ -287,7 +287,7 @@ def test_gemini_cli_has_its_answers_and_calls(lines: list[Any]) -> None:
     chat = read(*lines)
 
     assert shown(chat) == ["user: Go.", "assistant: Hm. + Yes. + ls", "tool: a.txt"]
-    assert read_counts(chat.messages[1]["usage"])[:3] == (100, 7, 60)
+    assert read_usage(chat.messages[1]["usage"])[:3] == (100, 7, 60)
     assert (chat.id, chat.left_out) == ("s1", {})
 
 
@@ -305,7 +305,7 @@ def test_pi_has_its_usage_and_compactions_and_survives_a_broken_line() -> None:
     )
 
     assert shown(chat) == ["user: u", "assistant: a"]
-    assert read_counts(chat.messages[1]["usage"])[:3] == (103, 5, 100)
+    assert read_usage(chat.messages[1]["usage"])[:3] == (103, 5, 100)
     assert outline(chat.compactions[0].replacement) == ["user: S", "assistant: a"]
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from context_windows.formats import write_window
 from context_windows.messages.rewrites import Rewrite
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.models.names import plain_name
 from support.formats.stored_messages import stored
 
@@ -293,24 +293,24 @@ def test_a_model_is_known_whoever_serves_it(name: str, plain: str) -> None:
     ],
 )
 def test_no_name_gets_more_than_its_model_takes(name: str, real_tokens: int) -> None:
-    assert 0 < model_named(name).context_tokens <= real_tokens
+    assert 0 < model_profile(name).context_tokens <= real_tokens
 
 
 @pytest.mark.parametrize(
     "name", ["chat", "chat-prod", "gpt-prod", "claude-eu", "qwen-a", "gpt-4o-distilled.gguf"]
 )
 def test_an_alias_has_no_size(name: str) -> None:
-    model = model_named(name)
+    model = model_profile(name)
     assert (model.context_tokens, model.is_known) == (0, False)
 
 
 def test_the_table_of_models_gives_sizes_and_rules() -> None:
-    assert model_named("gpt-4o-mini").context_tokens == 128_000
-    assert model_named("gpt-4o-mini").budget_tokens == 128_000 - 16_384
-    assert model_named("claude-opus-4.5").context_tokens == 200_000
-    assert model_named("grok-9").context_tokens > 100_000
-    assert "system-between" in model_named("claude-opus-9").rules
-    assert model_named("nobody-knows-it").context_tokens == 0
+    assert model_profile("gpt-4o-mini").context_tokens == 128_000
+    assert model_profile("gpt-4o-mini").budget_tokens == 128_000 - 16_384
+    assert model_profile("claude-opus-4.5").context_tokens == 200_000
+    assert model_profile("grok-9").context_tokens > 100_000
+    assert model_profile("claude-opus-9").rules.system_messages == "before_answer"
+    assert model_profile("nobody-knows-it").context_tokens == 0
 
 
 def test_a_part_of_one_providers_package_is_left_out_for_another() -> None:

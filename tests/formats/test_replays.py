@@ -1,14 +1,12 @@
 """Validates the windows of many conversations. `make bench NAME=acceptance` does the same for many
 more."""
 
-import tomllib
 from fnmatch import fnmatchcase
-from importlib import resources
 from random import Random
 
 import pytest
 
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile, read_tables
 from formats.replays import ValidationRun, read_made_up
 from formats.replays.shrinking import shrunk
 from formats.replays.talks import made_up, replayed
@@ -76,16 +74,16 @@ def by_rules(windows: list[Submission]) -> list[list[str]]:
 
 
 def test_every_family_of_models_has_windows() -> None:
-    table = resources.files("context_windows.models").joinpath("models.toml").read_text("utf-8")
-    names = [plain_name(name) for models in MODELS.values() for name in models if name]
+    names = [model_profile(name).name for models in MODELS.values() for name in models if name]
+    with_rules = [each["names"].split() for each in read_tables().families if "rules" in each]
 
-    rules = tomllib.loads(table)["rules"]
+    untested = [
+        patterns
+        for patterns in with_rules
+        if not any(fnmatchcase(name, pattern) for name in names for pattern in patterns)
+    ]
 
-    def find_pattern(name: str) -> str:
-        fitting = [each for each in rules if fnmatchcase(name, each)]
-        return max(fitting, key=len, default="")
-
-    assert {find_pattern(name) for name in names} >= set(rules)
+    assert untested == []
 
 
 def test_identical_windows_are_validated_once() -> None:

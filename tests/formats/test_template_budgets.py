@@ -53,5 +53,5 @@ def test_w1_the_real_prompt_stays_within_the_budget(template: Template) -> None:
         ends = [end for end in range(1, len(messages)) if messages[end]["role"] == "assistant"]
         for end in ends[1::16]:
             window = fit(messages[:end], model=template.model, budget=budget, tools=TOOLS)
-            prompt = template.render(window.messages, window.get("tools"))
+            prompt = template.render(window.messages, window.request.get("tools"))
             assert template.count(prompt) <= window.used_tokens <= budget, (seed, end)

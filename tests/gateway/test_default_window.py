@@ -267,5 +267,5 @@ def test_w14_passing_text_does_not_move_the_beginning_of_a_window(window: Window
 def test_w14_passing_text_does_not_spoil_claudes_cache():
     blocks, cache = BlockReader("anthropic", CLAUDE, "o200k_base"), PromptCache(ANTHROPIC)
     requests = (fit(each, model=CLAUDE, format="anthropic") for each in with_passing_text(60))
-    used = [cache.serve(blocks.read(request)) for request in requests]
+    used = [cache.serve(blocks.read(each.request)) for each in requests]
     assert sum(each.read for each in used) > 0.8 * sum(each.total for each in used)

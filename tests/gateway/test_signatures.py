@@ -36,7 +36,7 @@ def returned(gateway: Gateway, model: Model, play: list[Json], name: str, store:
     history = [user("Go"), *first["output"], *(results or [user("And?")])]
     gateway.ask(history, tools=[WEATHER], model="qwen3", store=False)
     assert "SIGNED" not in str(model.requests[-1])
-    assert "chat-completions" not in str(fit(history, model="gpt-5.5").messages)
+    assert "chat-completions" not in str(fit(history, model="gpt-5.5", format="openai").messages)
     gateway.ask(history, tools=[WEATHER], model=name, store=store)
     message: Json = model.requests[-1]["messages"][1]
     return message

@@ -54,7 +54,7 @@ def test_the_library_has_the_same_names():
     done = {"type": "function_call_output", "call_id": "a", "output": "ok"}
     items, tools = [user("Go"), {**made, "arguments": "{}"}, done], servers("production", "staging")
     window = fit(items, model="gpt-5.5", tools=tools, format="openai")
-    assert offered({**window}) == ["production__query", "staging__query"]
+    assert offered(window.request) == ["production__query", "staging__query"]
     assert window.messages[1]["tool_calls"][0]["function"]["name"] == "staging__query"
 
 

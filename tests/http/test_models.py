@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from context_windows import tokens
-from context_windows.models.catalog import model_named
-from context_windows.tokens.rates import find_rates
+from context_windows.models.catalog import model_profile
 from support.api.http_api import Api
 from support.media import wav
 from support.nodes.in_process import node_api
@@ -57,7 +56,7 @@ async def test_a_model_gives_a_context_its_budget_and_its_tokenizer(
         config = await configured(api, model=model)
         assert (config["model"], config["tokenizer"]) == (model, tokenizer)
         assert config["token_budget"] == budget
-        template = find_rates(tokenizer, model).template
+        template = model_profile(model).rates.template
         cost = 4 + template.message + tokens.count_text(tokenizer, TEXT)
         assert (await appended(api))["token_estimate"] == cost
         window = (await api.get(f"{PATH}/context")).json
@@ -66,7 +65,7 @@ async def test_a_model_gives_a_context_its_budget_and_its_tokenizer(
 
 def test_the_table_of_models_names_existing_tokenizers() -> None:
     names = ("gpt-3.5-turbo", "o3", "claude-2.1", "claude-opus-4-6", "claude-opus-4-7", "llama-4")
-    found = [model_named(name).tokenizer for name in names]
+    found = [model_profile(name).tokenizer for name in names]
     assert set(found) <= set(tokens.TOKENIZERS)
     assert found[2:5] == ["claude-3-estimate", "claude-3-estimate", "claude-4.7-estimate"]
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.state.api.usage import MODELS_MAX, Sums, add_usage
-from context_windows.formats.usage import TokenUsage, read_counts
+from context_windows.formats.usage import TokenUsage, read_usage
 from contextstore.core.messages import extract_messages
 from support.nodes.in_process import node_api
 
@@ -73,7 +73,7 @@ COUNTS = {
     "usage", [OPENAI, RESPONSES, CLAUDE, GEMINI, XAI, COMPACTED, AI_SDK, LANGCHAIN, COUNTS]
 )
 def test_counts_mean_the_same_for_all_providers(usage: dict[str, Any]) -> None:
-    assert read_counts(usage) == tuple(COUNTS.values())
+    assert read_usage(usage) == tuple(COUNTS.values())
 
 
 def test_models_beyond_the_limit_are_summed_together_and_can_be_taken_back() -> None:

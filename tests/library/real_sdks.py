@@ -78,7 +78,7 @@ def check_objects() -> None:
             ToolMessage("Here", tool_call_id="c1", artifact=object()),
         ],
     ):
-        first, call, last = fit(history, model="gpt-5.2").messages
+        first, call, last = fit(history, model="gpt-5.2", format="openai").messages
         assert (first, call["tool_calls"], last) == (question, [CALL], result), history
         for content in fit(history, model="gemini-3-pro-preview", format="gemini").messages:
             types.Content.model_validate(content)
@@ -99,11 +99,12 @@ def check_tools() -> None:
         city: str
 
     question = {"role": "user", "content": "Rain?"}
-    for each in fit([question], model="gpt-5.2", tools=[weather, Weather])["tools"]:
+    for each in fit([question], model="gpt-5.2", tools=[weather, Weather]).request["tools"]:
         assert each["function"]["description"] == "Look outside."
         assert each["function"]["parameters"]["required"] == ["city"]
     blocked = types.GenerateContentResponse(candidates=[types.Candidate(finish_reason="SAFETY")])
-    assert [*fit([question, blocked, question], model="gpt-5.2", tools=NOT_GIVEN)] == ["messages"]
+    window = fit([question, blocked, question], model="gpt-5.2", format="openai", tools=NOT_GIVEN)
+    assert list(window.request) == ["messages"]
 
 
 run_page(Path(sys.argv[1]).read_text("utf-8"))

@@ -54,13 +54,13 @@ def chat(turns: int, topic: str = "order") -> list[Json]:
     return messages
 
 
-def everything(window: FittedWindow) -> str:
-    return json.dumps([dict(window), window.used_tokens, window.omitted, window.waits_for])
+def everything(window: FittedWindow[Any]) -> str:
+    return json.dumps([window.request, window.used_tokens, window.omitted, window.waits_for])
 
 
 def test_a_short_history_goes_to_the_model_as_it_is() -> None:
     window = fit(chat(2), model=MODEL, tools=TOOLS)
-    assert dict(window) == {"messages": chat(2), "tools": TOOLS}
+    assert window.request == {"messages": chat(2), "tools": TOOLS}
     assert window.used_tokens == count(chat(2), model=MODEL, tools=TOOLS)
     assert (window.omitted, window.over_budget, window.ends_with) == ([], False, "assistant")
 
@@ -148,7 +148,7 @@ def test_neither_the_history_nor_the_cache_shares_anything_with_a_result() -> No
         cold = fit(messages[:end], model="claude-opus-4-5", cache=Cache(0), **settings)
         warm = fit(messages[:end], model="claude-opus-4-5", cache=cache, **settings)
         assert everything(warm) == everything(cold)
-        spoil([dict(warm), warm.omitted])
+        spoil([warm.request, warm.omitted])
     assert (messages, settings) == before
 
 
@@ -240,7 +240,8 @@ def test_the_calls_that_geminis_sdk_has_run_itself_stay() -> None:
         "candidates": [{"content": answer}],
         "automatic_function_calling_history": [question, *ran],
     }
-    assert fit([question, response], model=MODEL) == fit([question, *ran, answer], model=MODEL)
+    whole = fit([question, *ran, answer], model=MODEL)
+    assert fit([question, response], model=MODEL).request == whole.request
 
 
 def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
@@ -274,10 +275,12 @@ def test_convert_writes_a_request_for_another_sdk() -> None:
     picture = {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{PICTURE}"}}
     messages = [*chat(1), {"role": "user", "content": [picture]}]
     claude = convert(messages, format="anthropic", tools=TOOLS)
-    assert [*claude] == ["system", "messages", "tools"]
-    assert claude["messages"][1]["content"][0]["input"] == {"id": "AB012X"}
+    assert [*claude.request] == ["system", "messages", "tools"]
+    assert claude.messages[1]["content"][0]["input"] == {"id": "AB012X"}
     gemini = convert(messages, format="gemini")
-    assert [*gemini] == ["contents", "config"] and gemini["config"]["system_instruction"]
+    assert [*gemini.request] == ["contents", "config"] and gemini.request["config"][
+        "system_instruction"
+    ]
     image = convert(messages, format="bedrock").messages[-1]["content"][0]["image"]
     assert image["source"]["bytes"].startswith(b"\x89PNG")
     assert [

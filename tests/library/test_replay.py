@@ -258,13 +258,13 @@ def test_our_bill_is_that_of_the_requests_that_fit_writes(model: str, policy: st
     messages += [{"role": "assistant", "parts": [each[0]["parts"][0] for each in wide]}]
     messages += [*(each[1] for each in wide), *work(12, "v")]
     settings, known = settings_for(7_000, policy, model), Cache()
-    cache = PromptCache(marking_provider(settings.format, model), model)
+    cache = PromptCache(marking_provider(settings.format, settings.model), model)
     reader = BlockReader(settings.format, model, settings.tokenizer)
     given = {"model": model, "budget": 7_000, "policy": policy, "format": settings.format}
 
     ends = [at for at, each in enumerate(messages) if each["role"] == "assistant"]
     requests = (fit(messages[:end], cache=known, cache_marks=True, **given) for end in ends)
-    billed = [cache.serve(reader.read(request)) for request in requests]
+    billed = [cache.serve(reader.read(each.request)) for each in requests]
     ours = score("ours", messages, settings)
 
     # A request joins neighbouring messages of one role, which saves four tokens for each.

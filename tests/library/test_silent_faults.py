@@ -89,7 +89,7 @@ def test_a_question_loses_only_what_is_needed(policy: str, earlier: list[Json]) 
 def test_a_tool_has_one_name_in_its_definition_and_its_calls(format: str, model: str) -> None:
     tools = [{"type": "function", "function": {"name": "fs.read", "parameters": {}}}]
     window = convert([HELLO, *openai_step("fs.read")], format=format, model=model, tools=tools)
-    sent = json.dumps(dict(window))
+    sent = json.dumps(window.request)
     is_kept = format == "openai" and model in ("gemini-2.5-pro", "qwen3:8b")
     assert ("fs.read" in sent, "fs_read" in sent) == (is_kept, not is_kept)
     assert (
@@ -101,12 +101,14 @@ def test_a_tool_has_one_name_in_its_definition_and_its_calls(format: str, model:
 def test_a_history_comes_back_in_its_format(format: str) -> None:
     history = convert([HELLO, *openai_step(), ANSWER], format=format).messages
     for messages in (history, history, [*history, HELLO]):  # Later calls come from the cache.
-        assert dict(fit(messages, model=MODEL)) == dict(fit(messages, model=MODEL, format=format))
+        assert (
+            fit(messages, model=MODEL).request == fit(messages, model=MODEL, format=format).request
+        )
 
 
 def test_for_plain_text_the_model_decides_the_format() -> None:
-    assert list(fit([SYSTEM, HELLO], model="claude-opus-4-5")) == ["system", "messages"]
-    assert list(fit([SYSTEM, HELLO], model="anthropic/claude-opus-4.5")) == ["messages"]
+    assert list(fit([SYSTEM, HELLO], model="claude-opus-4-5").request) == ["system", "messages"]
+    assert list(fit([SYSTEM, HELLO], model="anthropic/claude-opus-4.5").request) == ["messages"]
     assert fit([SYSTEM, HELLO], model=MODEL).messages == [SYSTEM, HELLO]
 
 

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from context_windows.messages.media import MEDIA_TYPES
 from context_windows.messages.shapes import compact
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.tokens import (
     count_outputs,
     count_parts,
     count_text,
-    find_rates,
+    rates,
 )
 from context_windows.tokens.media import MEDIA_TOKENS_MAX, image_size, pdf_pages
 from support.media import b64, mp3, pdf, png, wav
@@ -55,7 +55,7 @@ IMAGES = {
 
 
 def cost(part: dict[str, object], model: str = "") -> int:
-    return count_parts(model_named(model).tokenizer if model else O200K, [part], model)[0]
+    return count_parts(model_profile(model).tokenizer if model else O200K, [part], model)[0]
 
 
 def file(mime: str, data: str) -> dict[str, object]:
@@ -63,7 +63,7 @@ def file(mime: str, data: str) -> dict[str, object]:
 
 
 def image_tokens(model: str, size: tuple[int, int], detail: str = "") -> int:
-    return find_rates(O200K, model).image(size, detail)
+    return rates.image_tokens(model_profile(model).rates.image, size, detail)
 
 
 @pytest.mark.parametrize("data", IMAGES.values(), ids=IMAGES)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.tokens import count_parts, count_text
 from context_windows.tokens.rates import INSERTED_ANSWER_TOKENS
 from context_windows.tokens.vocabularies import ESTIMATES
@@ -36,7 +36,7 @@ BY_TEXT = pytest.mark.parametrize("name", TEXTS)
 @BY_TEXT
 @pytest.mark.parametrize("family", EXACT)
 def test_counts_equal_those_of_the_original_tokenizer(family: str, name: str) -> None:
-    tokenizer = model_named(EXACT[family]).tokenizer
+    tokenizer = model_profile(EXACT[family]).tokenizer
     assert count_text(tokenizer, TEXTS[name]) == REAL[family][name]
 
 
@@ -98,7 +98,7 @@ RECONSTRUCTED = {
 @pytest.mark.parametrize("model", RECONSTRUCTED)
 def test_estimates_for_claude_are_near_its_counts(model: str) -> None:
     for name, real in RECONSTRUCTED[model].items():
-        assert 0.96 <= count_text(model_named(model).tokenizer, TEXTS[name]) / real <= 1.15
+        assert 0.96 <= count_text(model_profile(model).tokenizer, TEXTS[name]) / real <= 1.15
 
 
 def test_claude_on_code_is_within_a_fifth_of_its_bill() -> None:

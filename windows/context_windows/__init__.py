@@ -2,30 +2,77 @@
 
     from context_windows import fit
 
-    window = fit(messages, model="gpt-5.2", budget=32_000)
-    answer = openai.chat.completions.create(model="gpt-5.2", **window)
+    window = fit(messages, model="gpt-5.2", budget=32_000, format="openai")
+    answer = openai.chat.completions.create(model="gpt-5.2", **window.request)
 
 `fit`, `count` and `convert` need no server and no network, and may be called from any thread and
-in a forked process. The names below are the public interface. The subpackages are shared with the
-server of Context Store, and may change with any release.
+in a forked process. The public interface is the names below, and the module `responses`. The
+other modules are shared with the server of Context Store, and may change with any release.
 """
 
 from context_windows.api.cache import CACHE, Cache
 from context_windows.api.functions import FitWarning, convert, count, fit
-from context_windows.api.results import FittedWindow, Omission
+from context_windows.api.options import FitOptions, Policy, PolicyName, StrategyConfig
+from context_windows.api.request_types import (
+    AnthropicRequest,
+    BedrockRequest,
+    Format,
+    GeminiRequest,
+    OpenAIRequest,
+    OpenAIResponsesRequest,
+)
+from context_windows.api.results import FittedWindow, Omission, OmissionCode
+from context_windows.api.settings import UNLIMITED
 from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
+from context_windows.formats.usage import Usage, read_usage
+from context_windows.models.catalog import model_profile
+from context_windows.models.profiles import (
+    ImageRate,
+    MediaLimits,
+    ModelProfile,
+    PromptCaching,
+    RequestRules,
+    TemplateCosts,
+    Tokenizer,
+    TokenRates,
+    ToolMarkup,
+)
 
 __all__ = [
     "CACHE",
+    "UNLIMITED",
+    "AnthropicRequest",
     "ApiError",
+    "BedrockRequest",
     "Cache",
+    "FitOptions",
     "FitWarning",
     "FittedWindow",
+    "Format",
+    "GeminiRequest",
+    "ImageRate",
     "InvalidPolicy",
     "InvalidRequest",
+    "MediaLimits",
+    "ModelProfile",
     "Omission",
+    "OmissionCode",
+    "OpenAIRequest",
+    "OpenAIResponsesRequest",
+    "Policy",
+    "PolicyName",
+    "PromptCaching",
+    "RequestRules",
+    "StrategyConfig",
+    "TemplateCosts",
+    "TokenRates",
+    "Tokenizer",
+    "ToolMarkup",
     "Unprocessable",
+    "Usage",
     "convert",
     "count",
     "fit",
+    "model_profile",
+    "read_usage",
 ]

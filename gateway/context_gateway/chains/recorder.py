@@ -29,10 +29,12 @@ from context_gateway.protocol.bills import Bill
 from context_gateway.protocol.errors import ApiError, Json
 from context_gateway.protocol.ids import random_text
 from context_gateway.protocol.recognition import History
-from context_windows.models.names import NAME_CHARACTERS_MAX
 from contextstore import Conflict, ContextStoreError, NotFound
 
 logger = logging.getLogger(__name__)
+
+MODEL_CHARS_MAX = 200
+"""The longest name of a model that the store takes."""
 
 CALL = "gateway:call"
 """In the metadata of a recorded answer: a random text for the call that gave it."""
@@ -143,7 +145,7 @@ class Recorder:
 
 
 async def _report(tenant: Tenant, bill: Bill) -> None:
-    model = bill.model[:NAME_CHARACTERS_MAX]
+    model = bill.model[:MODEL_CHARS_MAX]
     body = {"usage": bill.usage, "model": model, "left_out_tokens": bill.left_out_tokens}
     try:
         await tenant.store.request("POST", "/v1/usage", body, key=random_text(20))

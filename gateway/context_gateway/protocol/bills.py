@@ -6,7 +6,7 @@ import msgspec
 
 from context_gateway.protocol.answers import Answer, first_choice
 from context_gateway.protocol.errors import Json
-from context_windows.formats.usage import read_counts
+from context_windows import read_usage
 
 BYTES_PER_TOKEN = 4
 """A rule of thumb for English text in UTF-8."""
@@ -29,7 +29,7 @@ class Bill(NamedTuple):
 
 def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: int) -> Bill:
     """No usage comes if the caller leaves early, or if the server reports none."""
-    if answer.usage and any(read_counts(answer.usage)):
+    if answer.usage and any(read_usage(answer.usage)):
         return Bill(answer.usage, model, left_out_tokens, False)
     message = answer.message()
     texts = [text for name in _TEXTS if isinstance(text := message.get(name), str)]

@@ -3,9 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from context_gateway.protocol.errors import Json, invalid
+from context_gateway.protocol.errors import Json, invalid, object_or_empty
 from context_gateway.protocol.requests import as_name, check_setting_size, decode
-from context_windows.messages.shapes import object_or_empty
 
 CEILINGS = ("max_tokens", "max_completion_tokens")
 

@@ -68,3 +68,13 @@ def not_found(kind: str, name: str, param: str | None = None) -> ApiError:
 
 def upstream_failed(message: str) -> ApiError:
     return ApiError(502, "upstream_error", message)
+
+
+def object_or_empty(value: object) -> Json:
+    """A JSON value if it is an object, and otherwise an empty one."""
+    return value if isinstance(value, dict) else {}
+
+
+def string_or_empty(value: object) -> str:
+    """A JSON value if it is a string, and otherwise an empty one."""
+    return value if isinstance(value, str) else ""

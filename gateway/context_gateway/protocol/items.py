@@ -9,15 +9,13 @@ from typing import Any
 
 import msgspec
 
-from context_gateway.protocol.errors import Json, invalid, unsupported
+from context_gateway.protocol.errors import Json, invalid, object_or_empty, unsupported
 from context_gateway.protocol.ids import Hasher
-from context_windows.formats.dialects.responses import TOOL_SEARCH_CALL, parse_message
-from context_windows.formats.message_fields import format_fields
-from context_windows.formats.registry import recognise
-from context_windows.messages import envelopes
-from context_windows.messages.shapes import FormatError, object_or_empty
+from context_windows import InvalidRequest
+from context_windows.responses import checked_item, has_envelope, is_known_item
 
 FORMAT = "openai-responses"
+TOOL_SEARCH_CALL = "tool_search_call"
 CALLS = ("function_call", "custom_tool_call", TOOL_SEARCH_CALL)
 RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_output")
 REFERENCE, COMPACTION = "item_reference", "compaction"
@@ -35,10 +33,6 @@ _NEEDED = {
 }
 """By the type of an item, a string without which the item would be lost."""
 
-_MESSAGE_FIELDS = format_fields({"type": "message"}, FORMAT) - {"name"} | {"id", "role"}
-_ITEM_FIELDS = format_fields({"type": "reasoning"}, FORMAT) | {"id", "role"}
-"""The store's own members, such as `pinned`, are none of these."""
-
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
 
@@ -53,14 +47,11 @@ def _parse_item(item: Any, param: str) -> Json:
     if not isinstance(item, dict):
         raise invalid(f"{param} must be an object, such as a message with role and content.", param)
     kind = item.get("type") or ("message" if "role" in item or "id" not in item else REFERENCE)
-    fields = _MESSAGE_FIELDS if kind == "message" else _ITEM_FIELDS
-    kept = {name: value for name, value in item.items() if name in fields and value is not None}
-    kept["type"] = kind
     try:
-        parse_message(kept)
-        _check(kept, param)
-    except FormatError as error:
-        raise invalid(f"{param}: {error}", f"{param}.{error.field or 'type'}") from None
+        kept = checked_item({**item, "type": kind})
+    except InvalidRequest as error:
+        raise invalid(f"{param}: {error}", f"{param}.{error.details['field']}") from None
+    _check(kept, param)
     # Its tools join those of the request, so they must not take room twice.
     return kept | {"hidden": True} if kind == ADDITIONAL_TOOLS else kept
 
@@ -78,7 +69,7 @@ def _check(item: Json, param: str) -> None:
     is_order = kind == "compaction_trigger" or (
         kind == "configuration_update" and item.keys() & {"tools", "text"}
     )
-    if is_order or not (kind in ("message", *CALLS, *RESULTS) or _is_known(item)):
+    if is_order or not (kind in ("message", *CALLS, *RESULTS) or is_known_item(item)):
         what = f"items of the type {kind[:50]!r}"
         raise unsupported(what, "Send messages, and the calls of your own tools.", param)
     for name in ("content", "output"):
@@ -92,13 +83,6 @@ def _check(item: Json, param: str) -> None:
                 raise unsupported("encrypted messages", advice, f"{param}.{name}")
 
 
-def _is_known(item: Json) -> bool:
-    try:
-        return recognise(item) == FORMAT
-    except FormatError:
-        return False
-
-
 def loaded_tools(items: Sequence[Json]) -> list[Any]:
     return [tool for item in items if item["type"] in LOADERS for tool in item.get("tools", ())]
 
@@ -109,8 +93,7 @@ def envelopes_first(items: Sequence[Json]) -> list[Json]:
     ordered: list[Json] = []
     start = 0  # of the model's texts and calls at the end
     for item in items:
-        is_envelope = str(item.get("encrypted_content", "")).startswith(envelopes.PREFIX)
-        if is_envelope and not item.get("summary"):
+        if has_envelope(item) and not item.get("summary"):
             ordered.insert(start, item)
             start += 1
         else:

@@ -18,13 +18,11 @@ import msgspec
 
 from context_gateway.protocol.answers import Answer, Call, first_choice, plain_delta
 from context_gateway.protocol.chunks import Usage, read_usage
-from context_gateway.protocol.errors import Json, upstream_failed
+from context_gateway.protocol.errors import Json, object_or_empty, string_or_empty, upstream_failed
 from context_gateway.protocol.ids import Group
+from context_gateway.protocol.items import TOOL_SEARCH_CALL
 from context_gateway.protocol.tools import Tool, Tools, tools_named
-from context_windows.formats.dialects.openai import arguments_value, foreign_members
-from context_windows.formats.dialects.responses import TOOL_SEARCH_CALL
-from context_windows.messages.envelopes import Envelope
-from context_windows.messages.shapes import object_or_empty, string_or_empty
+from context_windows.responses import Envelope, arguments_value, foreign_members
 
 CUT, FILTERED = "max_output_tokens", "content_filter"
 ENDINGS: dict[str, str | None] = {

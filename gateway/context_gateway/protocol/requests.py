@@ -11,7 +11,6 @@ from msgspec import Meta
 from context_gateway.protocol.errors import ApiError, Json, invalid, unsupported
 from context_gateway.protocol.items import COMPACTION, REFERENCE, loaded_tools, parse_items
 from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
-from context_windows.api.sdk_objects import to_json
 
 Truncation = Literal["auto", "disabled"]
 Metadata = Annotated[dict[str, str], Meta(max_length=16)]
@@ -193,7 +192,9 @@ def decode(data: bytearray, shape: type[Shape]) -> Shape:
             if isinstance(error, msgspec.ValidationError) or b"\\ud" not in data:
                 raise
             # JavaScript may cut a text inside an emoji, and the half stays in the history.
-            return msgspec.json.decode(to_json(json.loads(data), "body"), type=shape)
+            text = json.dumps(json.loads(data), ensure_ascii=False)
+            mended = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+            return msgspec.json.decode(mended, type=shape)
     except msgspec.ValidationError as error:
         text, _, path = str(error).partition(" - at `$.")
         param = path.rstrip("`") or None

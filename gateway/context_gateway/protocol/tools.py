@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from context_gateway.protocol.errors import Json, invalid, unsupported
-from context_windows.formats.acceptance import qualified_name
-from context_windows.messages.shapes import object_or_empty
+from context_gateway.protocol.errors import Json, invalid, object_or_empty, unsupported
+from context_windows.responses import qualified_name
 
 _CUSTOM_PARAMETERS = {
     "type": "object",

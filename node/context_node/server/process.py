@@ -57,7 +57,7 @@ from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import DiskFull, OtherVersion, StorageCorrupt, StorageError
-from context_windows.formats.acceptance import find_rules
+from context_windows.models.catalog import model_profile
 
 logger = logging.getLogger("contextstore.process")
 
@@ -202,7 +202,7 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
     )
     try:
         with explained_start_errors(settings):
-            find_rules("openai", "any")  # The first call reads the table of models, for 0.1 s.
+            model_profile("any")  # The first call reads the table of models, for 0.1 s.
             if node.cluster is not None:
                 # At the first write, loading the vocabulary would slow all other requests, just
                 # when the node has received leaderships. A single node can wait until it is used.

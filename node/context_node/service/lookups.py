@@ -37,7 +37,7 @@ from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.compactors import HOUR_MS, Run
 from context_windows.compaction.plan import Plan, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
@@ -264,7 +264,7 @@ def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> d
     A context with its own budget needs no advice to set one."""
     if not name:
         return {}
-    model, warnings = model_named(name), []
+    model, warnings = model_profile(name), []
     if not (model.is_known or has_own_budget):
         warnings.append(
             f"The model {name!r} is unknown, so its size and its rules are cautious guesses. If it"

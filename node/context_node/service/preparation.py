@@ -43,7 +43,7 @@ from context_windows.messages.parts import (
     shown_part,
     with_compressed,
 )
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import (
     NO_COSTS,
     add_loaded_tools,
@@ -57,7 +57,6 @@ from context_windows.preparation.costs import (
 )
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.tokens.rates import find_rates
 from context_windows.window.items import Item, MessageItem, info_decoder, recounted
 from context_windows.window.lists import count_pair
 from context_windows.window.preambles import Preamble, Sizes
@@ -156,7 +155,7 @@ def defaults_for(model: str | None, defaults: Defaults, family: str | None = Non
             )
         return defaults
     name = family or model
-    known = model_named(name)
+    known = model_profile(name)
     unknown_budget = defaults.token_budget
     if defaults.model not in ("", name):  # The budget may be that of another model.
         unknown_budget = min(unknown_budget, Defaults().token_budget)
@@ -166,7 +165,7 @@ def defaults_for(model: str | None, defaults: Defaults, family: str | None = Non
         alias=model if family else "",
         token_budget=known.budget_tokens or unknown_budget,
         tokenizer=known.tokenizer,
-        opening_tokens=find_rates(known.tokenizer, name).template.opening,
+        opening_tokens=known.rates.template.opening,
     )
 
 

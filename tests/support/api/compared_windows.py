@@ -38,7 +38,7 @@ POLICIES: list[Json] = [
 
 async def compared_windows(
     api: Api, messages: Sequence[Json], calls: Sequence[int], format: str, **settings: Any
-) -> AsyncIterator[FittedWindow]:
+) -> AsyncIterator[FittedWindow[Any]]:
     """Append the messages one by one. After each number of them in `calls`, raise AssertionError
     unless `fit` gives the node's window. `settings` are arguments of `fit`."""
     path = f"/v1/contexts/{uuid4()}"
@@ -51,7 +51,7 @@ async def compared_windows(
         if count in calls:
             served = (await api.get(f"{path}/context?format={format}&explain=true")).json
             with catch_warnings(action="ignore", category=FitWarning):
-                window = fit(messages[:count], format=format, **settings)
+                window = fit(messages[:count], **settings | {"format": format})
             for each in served.get("messages", ()):  # Only `parts` has times.
                 if "inserted_at" in each and not _has_own_time(each, messages):
                     del each["inserted_at"]
@@ -65,8 +65,8 @@ def _has_own_time(served: Json, messages: Sequence[Json]) -> bool:
     return isinstance(seq := served.get("seq"), int) and "inserted_at" in messages[seq - 1]
 
 
-def _check(window: FittedWindow, served: Json, where: str) -> None:
-    assert _json(window) == _json(Window(served).request), f"another request: {where}"
+def _check(window: FittedWindow[Any], served: Json, where: str) -> None:
+    assert _json(window.request) == _json(Window(served).request), f"another request: {where}"
     facts = served["used_tokens"], served["over_budget"], served.get("waits_for", [])
     assert (window.used_tokens, window.over_budget, window.waits_for) == facts, where
     states = {

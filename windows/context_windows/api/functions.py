@@ -1,40 +1,100 @@
 """`fit`, `count` and `convert`."""
 
 import warnings
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, Literal, Unpack, overload
 
 from context_windows.api.cache import CACHE, Cache
 from context_windows.api.forks import delaying_forks
+from context_windows.api.options import ConvertOptions, FitOptions, Instructions, Policy, Tools
+from context_windows.api.request_types import (
+    AnthropicRequest,
+    BedrockRequest,
+    Format,
+    GeminiRequest,
+    OpenAIRequest,
+    OpenAIResponsesRequest,
+)
 from context_windows.api.results import FittedWindow
 from context_windows.api.rows import row_warnings
 from context_windows.api.sdk_objects import list_elements
 from context_windows.api.settings import UNLIMITED, read_settings
 from context_windows.api.windows import counted_tokens, fitted_window
+from context_windows.models.profiles import ModelProfile, Tokenizer
 
 
 class FitWarning(UserWarning):
-    """A window is above its budget, the budget is in doubt, or a message has an unknown field or
-    role, or a `token_count` of 0."""
+    """The request may not be what you want: it is above its budget, the question was shortened, the
+    model is unknown, or a message looks wrong. The text says what to do."""
 
 
+@overload
 def fit(
-    messages: Iterable[Any],
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Literal["openai"],
+    **options: Unpack[FitOptions],
+) -> FittedWindow[OpenAIRequest]: ...
+@overload
+def fit(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Literal["openai-responses"],
+    **options: Unpack[FitOptions],
+) -> FittedWindow[OpenAIResponsesRequest]: ...
+@overload
+def fit(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Literal["anthropic"],
+    **options: Unpack[FitOptions],
+) -> FittedWindow[AnthropicRequest]: ...
+@overload
+def fit(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Literal["gemini"],
+    **options: Unpack[FitOptions],
+) -> FittedWindow[GeminiRequest]: ...
+@overload
+def fit(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Literal["bedrock"],
+    **options: Unpack[FitOptions],
+) -> FittedWindow[BedrockRequest]: ...
+@overload
+def fit(
+    messages: Iterable[object],
+    *,
+    model: str,
+    format: Format | None = None,
+    **options: Unpack[FitOptions],
+) -> FittedWindow[Any]: ...
+def fit(
+    messages: Iterable[object],
     *,
     model: str,
     budget: int | None = None,
-    policy: str | Mapping[str, Any] = "auto",
-    format: str | None = None,
-    instructions: Any = None,
-    tools: Any = None,
+    policy: Policy = "auto",
+    format: Format | None = None,
+    instructions: Instructions | None = None,
+    tools: Tools | None = None,
     model_family: str | None = None,
-    tokenizer: str | None = None,
+    model_profile: ModelProfile | None = None,
+    tokenizer: Tokenizer | None = None,
     trigger_ratio: float | None = None,
     target_ratio: float | None = None,
     images_max: int | None = None,
     cache_marks: bool = True,
+    warn: bool = True,
     cache: Cache = CACHE,
-) -> FittedWindow:
+) -> FittedWindow[Any]:
     """Choose what a model gets of a conversation, and write it as a request that the model accepts.
 
     Pass the whole history each time. The result depends only on the arguments, and between two
@@ -49,7 +109,7 @@ def fit(
         model: The model that gets the request, by any of its names.
         budget: The maximum size of the request in tokens, with instructions and tools. By default
             it is the model's context size without room for an answer, and below the size at which
-            its price rises.
+            its price rises. With `UNLIMITED`, only the policy's own limits remove messages.
         policy: What leaves the window: `auto`, `last_n`, `semantic` or `manual`. With options, and
             for `skip_parts`: `{"strategy": "auto", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
@@ -60,6 +120,7 @@ def fit(
             beginning of the history stay too.
         tools: The definitions of the tools, in the format of any SDK.
         model_family: The real name of the model, if `model` is an alias or a deployment.
+        model_profile: Your own description of the model, in place of the one in our table.
         tokenizer: What counts the tokens, such as `o200k_base`. By default the model decides.
         trigger_ratio: The share of the budget above which the window is compacted; by default 1.
         target_ratio: The share that a compaction leaves; by default 0.5. A higher one keeps more,
@@ -68,6 +129,7 @@ def fit(
             Older ones are replaced by a note. The limits of hosted models are known.
         cache_marks: Whether the request gets marks for the prompt cache, if the model caches only
             what is marked: Claude, Nova, and GPT from 5.6 on. Marks in your messages always stay.
+        warn: Whether to raise a `FitWarning` for each of the result's `warnings`.
         cache: Where the work of earlier calls is remembered.
 
     Raises:
@@ -83,6 +145,7 @@ def fit(
     with delaying_forks():
         settings = read_settings(
             cache,
+            model_profile,
             model=model,
             budget=budget,
             policy=policy,
@@ -99,19 +162,20 @@ def fit(
         doubts = [*row_warnings(elements)]
         window = fitted_window(elements, settings, cache)
     window.warnings += doubts
-    for text in window.warnings:
-        warnings.warn(text, FitWarning, stacklevel=2)
+    if warn:
+        _warn(window.warnings)
     return window
 
 
 def count(
-    messages: Iterable[Any],
+    messages: Iterable[object],
     *,
     model: str,
-    instructions: Any = None,
-    tools: Any = None,
+    instructions: Instructions | None = None,
+    tools: Tools | None = None,
     model_family: str | None = None,
-    tokenizer: str | None = None,
+    model_profile: ModelProfile | None = None,
+    tokenizer: Tokenizer | None = None,
     cache: Cache = CACHE,
 ) -> int:
     """The number of input tokens of a request with all these messages.
@@ -124,6 +188,7 @@ def count(
     with delaying_forks():
         settings = read_settings(
             cache,
+            model_profile,
             model=model,
             budget=UNLIMITED,
             format="parts",
@@ -134,29 +199,78 @@ def count(
         )
         doubts = [*settings.warnings, *row_warnings(elements)]
         tokens = counted_tokens(elements, settings, cache)
-    for text in doubts:
-        warnings.warn(text, FitWarning, stacklevel=2)
+    _warn(doubts)
     return tokens
 
 
+@overload
 def convert(
-    messages: Iterable[Any],
+    messages: Iterable[object],
     *,
-    format: str,
     model: str = "",
-    instructions: Any = None,
-    tools: Any = None,
+    format: Literal["openai"],
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[OpenAIRequest]: ...
+@overload
+def convert(
+    messages: Iterable[object],
+    *,
+    model: str = "",
+    format: Literal["openai-responses"],
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[OpenAIResponsesRequest]: ...
+@overload
+def convert(
+    messages: Iterable[object],
+    *,
+    model: str = "",
+    format: Literal["anthropic"],
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[AnthropicRequest]: ...
+@overload
+def convert(
+    messages: Iterable[object],
+    *,
+    model: str = "",
+    format: Literal["gemini"],
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[GeminiRequest]: ...
+@overload
+def convert(
+    messages: Iterable[object],
+    *,
+    model: str = "",
+    format: Literal["bedrock"],
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[BedrockRequest]: ...
+@overload
+def convert(
+    messages: Iterable[object],
+    *,
+    model: str = "",
+    format: Format,
+    **options: Unpack[ConvertOptions],
+) -> FittedWindow[Any]: ...
+def convert(
+    messages: Iterable[object],
+    *,
+    format: Format,
+    model: str = "",
+    instructions: Instructions | None = None,
+    tools: Tools | None = None,
     model_family: str | None = None,
+    model_profile: ModelProfile | None = None,
     cache: Cache = CACHE,
-) -> FittedWindow:
+) -> FittedWindow[Any]:
     """Write all these messages as a request for another SDK, without a budget.
 
-        anthropic.messages.create(model=model, max_tokens=1024, **convert(chat, format="anthropic"))
+        request = convert(chat, format="anthropic").request
+        anthropic.messages.create(model=model, max_tokens=1024, **request)
 
     `omitted` of the result names what the format or the `model` cannot take. The arguments and
     errors are those of `fit`.
     """
-    return fit(
+    window = fit(
         messages,
         model=model,
         budget=UNLIMITED,
@@ -164,6 +278,16 @@ def convert(
         instructions=instructions,
         tools=tools,
         model_family=model_family,
+        model_profile=model_profile,
         cache_marks=False,
+        warn=False,
         cache=cache,
     )
+    _warn(window.warnings)
+    return window
+
+
+def _warn(texts: Iterable[str]) -> None:
+    """Issue the warnings at the line that has called the public function."""
+    for text in texts:
+        warnings.warn(text, FitWarning, stacklevel=3)

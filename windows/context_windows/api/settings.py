@@ -16,8 +16,8 @@ from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
 from context_windows.errors import InvalidPolicy, InvalidRequest
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
-from context_windows.models.catalog import UNKNOWN_RULES, model_named
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile
+from context_windows.models.profiles import ModelProfile
 from context_windows.preparation.costs import NO_COSTS, deferred_costs, defers, preamble_sizes
 from context_windows.preparation.invalid_values import invalid_value
 from context_windows.preparation.new_messages import check_format
@@ -33,7 +33,12 @@ BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 """Maximum size of a window. A store allows as much for the files, which are inline here."""
 
 UNLIMITED = 1 << 50
-"""A limit that no history reaches."""
+"""A `budget` that no history reaches. It also lifts the limits on messages and bytes."""
+
+_HOW_TO_DESCRIBE = (
+    "If the name is an alias or a deployment, give the real one as model_family. Otherwise describe"
+    " the model with model_profile=ModelProfile(...)."
+)
 
 _Ratio = Annotated[float, msgspec.Meta(gt=0, le=1)]
 
@@ -63,8 +68,7 @@ class Arguments(msgspec.Struct, frozen=True):
 class Settings(NamedTuple):
     """All that decides the request for a history."""
 
-    model: str
-    """The real name; empty for none."""
+    model: ModelProfile
     alias: str
     """The name that the application calls it by."""
     format: str
@@ -118,7 +122,7 @@ def key_of(*values: object) -> bytes:
     return blake2b(msgspec.msgpack.encode(values), digest_size=16).digest()
 
 
-def read_settings(cache: Cache, **given: Any) -> Settings:
+def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: Any) -> Settings:
     """The settings for these `Arguments`. Raises `InvalidRequest`, `InvalidPolicy`, and
     `Unprocessable` if the instructions and the tools leave no room for messages."""
     plain = {name: msgspec.json.decode(to_json(value, name)) for name, value in given.items()}
@@ -126,20 +130,17 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         arguments = msgspec.convert(plain, Arguments)
     except msgspec.ValidationError as error:
         raise invalid_value(str(error)) from None
-    name = arguments.model_family or arguments.model
-    # With a prefix such as `anthropic/`, a router serves Claude through OpenAI's API.
-    is_claude = plain_name(name).startswith("claude") and "/" not in name
-    format = arguments.format or ("anthropic" if is_claude else "openai")
+    model = _model(arguments, profile)
+    format = arguments.format or model.default_format
     check_format(format)
-    model = model_named(name)
-    tokenizer = arguments.tokenizer or (model.tokenizer if name else tokens.DEFAULT_TOKENIZER)
+    tokenizer = arguments.tokenizer or model.tokenizer
     if tokenizer not in tokens.TOKENIZERS:
         raise InvalidRequest(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
-    budget, warnings = _budget(name, arguments.budget)
+    budget, warnings = _budget(model, arguments)
     preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
     sizes = preamble.sizes.sent_in(format)
     check_room(sizes, budget)
-    opening = min(tokens.find_rates(model.tokenizer, name).template.opening, budget // 2)
+    opening = min(model.rates.template.opening, budget // 2)
     strategy = _strategy(arguments.policy)
     trigger, target = resolve_ratios(arguments.trigger_ratio, arguments.target_ratio, strategy)
     if arguments.target_ratio not in (None, target):
@@ -150,7 +151,7 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
     limits = (UNLIMITED, UNLIMITED) if budget == UNLIMITED else (ITEMS_MAX, BYTES_MAX)
     plan = Plan(budget - sizes.tokens - opening, trigger, target, strategy, *limits)
     return Settings(
-        name,
+        model,
         arguments.model,
         format,
         arguments.format is None,
@@ -161,42 +162,54 @@ def read_settings(cache: Cache, **given: Any) -> Settings:
         deferred,
         arguments.images_max,
         arguments.cache_marks,
-        (*warnings, *_unknown_model_warnings(name)),
+        warnings,
     )
 
 
-def _budget(name: str, given: int | None) -> tuple[int, tuple[str, ...]]:
-    """The budget for a model, and the reasons to doubt it."""
-    model = model_named(name)
-    if given is not None:
-        if model.is_known and model.context_tokens < given < UNLIMITED:
-            return given, (
-                f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
-                " take; lower it unless your model takes more.",
-            )
-        return given, ()
-    if not model.budget_tokens:
+def _model(arguments: Arguments, profile: ModelProfile | None) -> ModelProfile:
+    """The caller's own profile, or else the one for the model's name."""
+    found = model_profile(arguments.model_family or arguments.model)
+    if profile is None:
+        return found
+    if arguments.model_family or type(profile) is not ModelProfile:
         raise InvalidRequest(
-            f"The context size of the model {name!r} is not known; give a budget in tokens. If the"
-            " name is an alias, give the real one as model_family.",
+            "model_profile must be a ModelProfile, and takes the place of model_family.",
+            field="model_profile",
+        )
+    try:  # A dataclass does not check its own types.
+        profile = msgspec.convert(msgspec.to_builtins(profile), ModelProfile)
+    except (msgspec.ValidationError, TypeError) as error:
+        raise invalid_value(str(error), "model_profile") from None
+    name = profile.name or found.name or "unnamed"
+    return replace(profile, name=name, is_known=True, is_unidentified=False)
+
+
+def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, ...]]:
+    """The budget in tokens, and the warnings about it or about the model."""
+    budget, name = arguments.budget, arguments.model_family or arguments.model
+    if budget is None and not model.budget_tokens:
+        raise InvalidRequest(
+            f"The context size of the model {name!r} is not known; give a budget in tokens."
+            f" {_HOW_TO_DESCRIBE}",
             field="budget",
         )
-    if model.is_open or not model.is_known:
-        return model.budget_tokens, (
-            f"The budget of {model.budget_tokens:,} tokens for {name!r} is a guess from its name."
-            " Give a budget that is below the context length of your server.",
+    warning = ""
+    if model.is_unidentified:
+        warning = (
+            f"The model {name!r} is not known, so the request is shaped to suit any chat template,"
+            f" and its tokens are overestimated. {_HOW_TO_DESCRIBE}"
         )
-    return model.budget_tokens, ()
-
-
-def _unknown_model_warnings(name: str) -> list[str]:
-    if not name or model_named(name).rules != UNKNOWN_RULES:
-        return []
-    return [
-        f"The model {name!r} is not known, so the request is shaped to suit any chat template, and"
-        " its tokens are overestimated. If the name is an alias or a deployment, give the real one"
-        " as model_family."
-    ]
+    elif budget is None and (model.is_open or not model.is_known):
+        warning = (
+            f"The budget of {model.budget_tokens:,} tokens for {name!r} is a guess from its name."
+            " Give a budget that is below the context length of your server."
+        )
+    elif budget and model.is_known and 0 < model.context_tokens < budget < UNLIMITED:
+        warning = (
+            f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
+            " take; lower it unless your model takes more."
+        )
+    return budget or model.budget_tokens, (warning,) if warning else ()
 
 
 def _strategy(policy: str | _Policy) -> Strategy:

@@ -9,13 +9,14 @@ from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from itertools import accumulate
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from context_windows import formats
 from context_windows.api.cache import Cache
 from context_windows.api.format_detection import FormatsSeen, chosen_format, with_formats_of
+from context_windows.api.request_types import Format
 from context_windows.api.requests import Settled, preamble_members, write_request
-from context_windows.api.results import FittedWindow, Omission
+from context_windows.api.results import FittedWindow, Omission, Removal
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
 from context_windows.compaction.explanations import Explanation
@@ -68,7 +69,7 @@ def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) ->
     return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
 
 
-def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow:
+def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow[Any]:
     """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
     elements = given_messages(messages)
     given = Messages(elements, settings, cache)
@@ -113,7 +114,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     changes = [*given.removed(end), *map(given.with_index, written)]
     return FittedWindow(
         request._replace(body=body),
-        format=settings.format,
+        format=cast(Format, settings.format),
         last_seq=len(history),
         used_tokens=used_tokens,
         left_out_tokens=max(0, end.tokens - window.tokens) if window.rewrites else 0,
@@ -152,7 +153,9 @@ class Messages:
             for seq in range(first, last + 1) if state in REASONS else ():
                 code = "hidden" if state == "blank" and self.prepared(seq - 1).hidden else state
                 index = self._given[seq - 1].position
-                yield Omission(index=index, seq=seq, part=None, code=code, why=REASONS[code])
+                yield Omission(
+                    index=index, seq=seq, part=None, code=cast(Removal, code), why=REASONS[code]
+                )
 
     def with_index(self, entry: Any) -> Omission:
         """An entry of a writer's `omitted`, with the position of its message."""

@@ -9,7 +9,7 @@ from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
 from context_windows.formats.media_rules import unix_s
-from context_windows.formats.usage import read_counts
+from context_windows.formats.usage import read_usage
 from context_windows.messages.shapes import Part, object_or_empty
 
 
@@ -121,7 +121,7 @@ class Transcript:
 
     def set_usage(self, after_seq: int, usage: Mapping[str, Any], model: str | None) -> None:
         """Give the provider's counts to the answer that follows the message `after_seq`."""
-        if not any(read_counts(usage)):
+        if not any(read_usage(usage)):
             return
         answer = self.messages[after_seq] if after_seq < len(self.messages) else {}
         if answer.get("role") == "assistant" and "usage" not in answer:

@@ -1,7 +1,7 @@
 """The order that providers ask for.
 
 `arrange` is the second of the three steps from stored messages to a provider's request. It holds
-for every format; what differs between them comes as `ModelRules`. Invariant: messages appended
+for every format; what differs between them comes as `Rules`. Invariant: messages appended
 behind what a model has answered change nothing before that answer, unless they bring an older call
 its result.
 """
@@ -10,11 +10,8 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from context_windows.formats import acceptance
 from context_windows.formats.acceptance import (
-    ANY_ID,
-    OWN_ID,
-    ModelRules,
+    Rules,
     qualified_name,
     request_id,
     tool_name,
@@ -66,24 +63,16 @@ from context_windows.messages.shapes import (
     source_format,
     string_or_empty,
 )
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile
+from context_windows.models.profiles import ModelProfile
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
-
-MAKERS: dict[str, tuple[str, ...]] = {
-    "anthropic": ("claude",),
-    "google": ("gemini",),
-    "openai": ("gpt", "o", "codex", "chatgpt"),
-}
-"""Beginnings of the names of models whose signatures a provider reads."""
 
 
 class Target(NamedTuple):
     """For whom messages are arranged."""
 
-    rules: ModelRules
-    model: str = ""
-    """Its plain name, "" if unknown."""
+    rules: Rules
     rewrites: tuple[Rewrite, ...] = ()
     """Those of the window."""
     format: str = ""
@@ -96,35 +85,46 @@ class Target(NamedTuple):
     """The app's own names of tools, by the names under which a model calls them."""
 
     @property
+    def model(self) -> ModelProfile:
+        """The model that gets the request. Its name is empty if the caller has named none."""
+        return self.rules.model
+
+    @property
     def is_claude(self) -> bool:
-        return self.model.startswith(MAKERS["anthropic"]) or self.format == "anthropic"
+        return self.model.provider == "anthropic" or self.format == "anthropic"
+
+    def may_be_from(self, provider: str) -> bool:
+        """Whether the model is this provider's, or no model is named."""
+        return not self.model.name or self.model.provider == provider
 
     @property
     def takes_tool_changes(self) -> bool:
         """Whether Claude's changes of tools can be sent. They need system messages in the middle of
         a conversation. Without a model, the app that wrote them knows best."""
-        has_place = not self.model or self.rules.system == acceptance.BETWEEN
+        has_place = not self.model.name or self.rules.system_messages == "before_answer"
         return self.rules.is_history or (self.format == "anthropic" and has_place)
 
-    def _writer(self, message: Message) -> str | None:
-        """The plain name of the model that wrote a message, if that says it."""
+    def _writer(self, message: Message) -> ModelProfile | None:
+        """The model that wrote a message, if its metadata says so."""
         writer = message["metadata"].get("model")
-        if not isinstance(writer, str):
-            return None
-        return self.model if writer == self.alias else plain_name(writer)
+        return self._named(writer) if isinstance(writer, str) else None
+
+    def _named(self, name: str) -> ModelProfile:
+        return self.model if name == self.alias else model_profile(name)
 
     def is_other_writer(self, message: Message) -> bool:
         """Whether the message says that another model wrote it."""
-        return bool(self.model) and self._writer(message) not in (None, self.model)
+        writer = self._writer(message)
+        return bool(self.model.name) and writer is not None and writer.name != self.model.name
 
     def reads(self, signature: Signature, piece: Piece) -> bool:
         """Whether the model accepts the signature of a piece: it is its own, and what stood before
         it still does."""
         if envelope_of(piece):
-            is_own = signature.id == self.alias or plain_name(signature.id) == self.model
+            is_own = self._named(signature.id).name == self.model.name
             return is_own and self.format == "openai"
         message = piece.message
-        is_bound = self.rules.bound_thinking and signature.provider == "anthropic"
+        is_bound = self.rules.thinking_bound_to_prefix and signature.provider == "anthropic"
         if is_bound and self._is_before_rewrite(message, piece.position):
             return False
         came_in = source_format(message) or self.format
@@ -133,9 +133,9 @@ class Target(NamedTuple):
         writer = self._writer(message)
         if writer is None:
             return True
-        if self.model:
-            return writer == self.model
-        return writer.startswith(MAKERS.get(signature.provider, ()))
+        if self.model.name:
+            return writer.name == self.model.name
+        return writer.provider == signature.provider
 
     def _is_before_rewrite(self, message: Message, position: int) -> bool:
         """Whether the model wrote a part for a window that has changed before it since, or for one
@@ -147,19 +147,17 @@ class Target(NamedTuple):
     def takes(self, part: Part) -> bool:
         """Whether a `custom` part of the AI SDK, such as `anthropic.message_start`, is for the
         model's provider. Packages of others may refuse the whole conversation."""
-        if part["type"] != "custom" or not self.model:
-            return True
         provider = string_or_empty(part.get("kind")).partition(".")[0]
-        return self.model.startswith(MAKERS.get(provider, ()))
+        return part["type"] != "custom" or self.may_be_from(provider)
 
     def shares_tools_with(self, message: Message) -> bool:
         """Whether the tools that the writer's provider ran are the model's provider's too."""
         writer = self._writer(message)
-        if not self.model:
+        if not self.model.name:
             return True
         if writer is None:
-            return self.model.startswith(MAKERS["anthropic"] + MAKERS["openai"])
-        return writer.partition("-")[0] == self.model.partition("-")[0]
+            return self.model.provider in ("anthropic", "openai")
+        return writer.has_maker_of(self.model)
 
 
 def arrange(
@@ -246,7 +244,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
 
     def keeps_blank(piece: Piece) -> bool:
         is_signed = target.format == "gemini" and piece.signature is not None and not is_other
-        is_taken = target.format in _WITH_BLANKS and target.rules.is_openai
+        is_taken = target.format in _WITH_BLANKS and target.rules.openai_features
         if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
             return True
         omitted.add(piece, "blank", "blank text")
@@ -379,7 +377,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
     waiting = _close(turns, seam, omitted)
     if waiting:  # so that the results can be appended
         last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
-        if rules.bound_thinking and any(piece.signature for piece in turns[last].pieces):
+        if rules.thinking_bound_to_prefix and any(piece.signature for piece in turns[last].pieces):
             for piece in (piece for turn in turns[last + 1 :] for piece in turn.pieces):
                 omitted.add_dropped(piece, "system text behind a call that waits for its result")
             del turns[last + 1 :]
@@ -391,7 +389,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
     systems = 0
     while not seam.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
         systems += 1
-    if rules.system != acceptance.ANYWHERE:
+    if rules.system_messages != "anywhere":
         _place_system_text(others, systems, seam.turn, rules, omitted)
     if len(others) < len(turns):
         turns = _place_tool_changes(turns, seam, omitted)
@@ -406,7 +404,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
         seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
         if seam.turn == (ASSISTANT, False):
             _trim_answer(turns[-1].pieces[-1], target, seam, omitted)
-    if rules.alternates or not rules.tools:
+    if rules.chat_template or not rules.tools:
         turns = for_template(turns, rules, seam, omitted)
     seam.ends_with = _ends_with(turns, seam.ends_with)
     return Arrangement(turns, seam, waiting)
@@ -468,10 +466,10 @@ def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
 
 
 def _place_system_text(
-    turns: list[Turn], start: int, before: LastTurn, rules: ModelRules, omitted: Omissions
+    turns: list[Turn], start: int, before: LastTurn, rules: Rules, omitted: Omissions
 ) -> None:
     """Make system text from `start` on a user's, where the model takes none."""
-    is_between = rules.system == acceptance.BETWEEN
+    is_between = rules.system_messages == "before_answer"
     if is_between and before.speaker == SYSTEM and _next_speaker(turns, 0) == USER:
         raise CrossesSeam
     for position in range(start, len(turns)):
@@ -483,7 +481,7 @@ def _place_system_text(
         if is_between:
             stays = before != (ASSISTANT, False) and _next_speaker(turns, position) != USER
         else:
-            stays = rules.system == acceptance.AFTER_USER and before.speaker != ASSISTANT
+            stays = rules.system_messages == "after_user" and before.speaker != ASSISTANT
         if not stays:
             turn.speaker = USER
             omitted.add_message(turn.message, "role_changed", AS_USER)
@@ -549,7 +547,7 @@ class Calls:
 
     def __init__(self, target: Target, seam: Seam, omitted: Omissions) -> None:
         self._seam = seam
-        self._is_by_turn = target.rules.call_ids in (ANY_ID, OWN_ID)
+        self._is_by_turn = target.rules.call_ids in ("any", "unchanged")
         self._rules = target.rules
         self._format, self._defined = target.format, target.app_names
         self._omitted = omitted

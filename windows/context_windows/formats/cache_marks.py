@@ -18,13 +18,13 @@ Nova and for Claude from 3.5 Haiku on. Types of openai 3.74.1, `prompt_cache_opt
 later mark the end themselves, write three more marks, and look back without a limit.
 """
 
-import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from context_windows.formats.acceptance import CACHE_MARKS_MAX
 from context_windows.formats.turns import ASSISTANT, SYSTEM, USER, CrossesSeam
 from context_windows.messages.shapes import Message, Part, compact, object_or_empty
+from context_windows.models.profiles import ModelProfile
 
 Element = dict[str, Any]
 """A message or an item of a request."""
@@ -41,9 +41,6 @@ HELD_MESSAGES_MAX = 64
 
 RECALLED = "<recalled>\nQuotes"
 """The beginning of a recalled block that belongs to one question."""
-
-_WITH_BREAKPOINTS = re.compile(r"gpt-(?:5\.(?:[6-9]|\d\d)|[6-9])")
-_WITHOUT_CACHE_POINTS = re.compile(r"claude-(?:[12v]|instant|3-(?!7|5-haiku))")
 
 _MEMBERS = {
     ANTHROPIC: {"cache_control": {"type": "ephemeral"}},
@@ -70,16 +67,16 @@ _MARKABLE = {
 """The types of blocks that take a mark. In other formats it is text alone."""
 
 
-def marking_provider(format: str, model: str) -> str:
-    """Whose marks a request for the model with this plain name needs; empty for none."""
+def marking_provider(format: str, model: ModelProfile) -> str:
+    """The kind of cache breakpoints that a request in this format needs; empty for none."""
+    kind = model.caching.breakpoints
     if format == "bedrock":
-        is_claude = model.startswith("claude") and not _WITHOUT_CACHE_POINTS.match(model)
-        return ANTHROPIC if is_claude else NOVA if model.startswith("nova") else ""
-    if format == "gemini":
-        return ""
-    if format == "anthropic" or (model.startswith("claude") and format != "openai-responses"):
-        return ANTHROPIC  # OpenRouter and LiteLLM take its marks in OpenAI's messages.
-    return OPENAI if _WITH_BREAKPOINTS.match(model) else ""
+        return (kind or "") if model.caching.on_bedrock else ""
+    if format == "anthropic":
+        return ANTHROPIC
+    # OpenRouter and LiteLLM take Anthropic's breakpoints in OpenAI's chat messages.
+    is_carried = kind == OPENAI or (kind == ANTHROPIC and format != "openai-responses")
+    return kind if kind and is_carried and format != "gemini" else ""
 
 
 def count_marks(value: Any) -> int:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.arrangement import MAKERS, Target
+from context_windows.formats.arrangement import Target
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
 from context_windows.formats.omissions import Omissions, Reason
@@ -59,7 +59,6 @@ from context_windows.messages.shapes import (
     source_format,
     string_or_empty,
 )
-from context_windows.models.catalog import model_named
 
 Measure = Callable[[Media], int]
 """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown, or
@@ -594,12 +593,12 @@ def as_model_reads(
     provider = summary_provider(part)
     came_in = source_format(message)
     came_in = came_in or (_SUMMARY_FORMATS[provider] if part["type"] == "compaction" else "ai-sdk")
-    is_for_provider = not target.model or target.model.startswith(MAKERS[provider])
+    is_for_provider = target.may_be_from(provider)
     is_read = came_in == target.format and (
         is_for_provider or came_in == _SUMMARY_FORMATS[provider]
     )
     # Servers of open models speak Anthropic's format too, but know no such block.
-    is_read = is_read and not (provider == "anthropic" and model_named(target.model).is_open)
+    is_read = is_read and not (provider == "anthropic" and target.model.is_open)
     if seam.has_begun and (seam.has_unread_summary or not is_read):
         raise ChangesWindow
     if is_read:

@@ -1,12 +1,10 @@
 """Which files a request can have: by model, by provider and by format.
 
-The kinds that a model reads are in models.toml. An unknown model gets all that the format can
+The kinds that a model reads are in its profile. An unknown model gets all that the format can
 carry: a provider's error shows at once what is wrong, but a model that answers without the picture
 does not.
 
-Limits: platform.claude.com "vision" and "pdf-support", platform.openai.com "images-vision",
-ai.google.dev "image-understanding" and "document-processing", docs.mistral.ai "vision", and
-`Message.content` in botocore 1.45.8. Where a provider has several, the lowest counts.
+Bedrock's limits are from `Message.content` in botocore 1.45.8.
 
 Documents: Gemini's error for Word is in googleapis/python-genai#829. Mistral's types are from an
 error in mistralai/client-python#217, and its shape is `DocumentURLChunk` of mistralai 3.14.0.
@@ -16,6 +14,7 @@ import re
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from math import inf
 from typing import NamedTuple
@@ -23,8 +22,7 @@ from urllib.parse import parse_qsl
 
 from msgspec import DecodeError, json
 
-from context_windows.formats.acceptance import MISTRAL_MODELS
-from context_windows.formats.arrangement import MAKERS, Target
+from context_windows.formats.arrangement import Target
 from context_windows.formats.omissions import Reason
 from context_windows.formats.turns import ASSISTANT
 from context_windows.messages.file_stubs import base64_chars
@@ -38,38 +36,23 @@ from context_windows.messages.media import (
 )
 from context_windows.messages.parts import Piece
 from context_windows.messages.shapes import object_or_empty, source_format
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import typical_profile
+from context_windows.models.profiles import MediaLimits, Provider
 
 MB = 2**20
 
 UNLOADABLE = Reason("media_unreadable", "a file that the model's provider cannot load")
 
 
-class Limits(NamedTuple):
-    """Of one request. Bytes are those of base64."""
-
-    images: float = inf
-    image_bytes: float = inf
-    """Of each image."""
-    side_px: float = inf
-    large_side_px: float = inf
-    images_with_large: float = inf
-    """If an image has a side above `large_side_px`."""
-    documents: float = inf
-    document_bytes: float = inf
-    """Of each document."""
-    pages: float = inf
-    file_bytes: float = 90 * MB
-    """Of all files. It leaves room for the text. No provider is known to take more than this."""
-
-
-CLAUDE = Limits(100, 5 * MB, 8000, 2000, 20, pages=100, file_bytes=28 * MB)
-LONG_CLAUDE = CLAUDE._replace(pages=600)
-"""For models with more than 200,000 tokens."""
-OPENAI = Limits(images=500, file_bytes=46 * MB)
-GEMINI = Limits(images=3000, pages=1000)
-MISTRAL = Limits(images=8, image_bytes=13 * MB, pages=1000)
-BEDROCK = Limits(20, 5 * MB, 8000, documents=5, document_bytes=6 * MB, file_bytes=22 * MB)
+BEDROCK = MediaLimits(
+    images=20,
+    image_bytes=5 * MB,
+    side_px=8000,
+    documents=5,
+    document_bytes=6 * MB,
+    file_bytes=22 * MB,
+)
+"""The limits of the Converse API, which apply in addition to the model's own."""
 
 
 class Load(NamedTuple):
@@ -87,7 +70,7 @@ class Load(NamedTuple):
         return Load(*(mine + times * its for mine, its in zip(self, other, strict=True)))
 
 
-_PROVIDERS = {
+_PROVIDERS: dict[str, Provider] = {
     "anthropic": "anthropic",
     "bedrock": "amazon",
     "gemini": "google",
@@ -95,7 +78,7 @@ _PROVIDERS = {
     "openai-responses": "openai",
 }
 """To whom an app of this format uploads its files."""
-_STORES = {
+_STORES: dict[str, Provider] = {
     "gs://": "google",
     "https://generativelanguage.googleapis.com/": "google",
     "s3://": "amazon",
@@ -149,26 +132,30 @@ class MediaRules:
     """Decides about the files of one request."""
 
     def __init__(self, target: Target) -> None:
+        self._target = target
         self._format, self._model, self._rules = target.format, target.model, target.rules
-        self._is_google = target.format == "gemini" or target.model.startswith(MAKERS["google"])
-        self._limits = limits = self._limits_of_model()
-        if target.format == "bedrock":
-            self._limits = Limits(*map(min, limits, BEDROCK))
-        if (most := target.rules.images_max) is not None:
-            self._limits = self._limits._replace(images=min(self._limits.images, most))
+        self._is_google = target.format == "gemini" or target.model.provider == "google"
+        self._is_named = bool(target.model.name) or target.format in _PROVIDERS
+        """Whether the model or the format shows who gets the request."""
+        self._limits = self._request_limits()
         self._amounts = self._limited_amounts()
 
-    def _limits_of_model(self) -> Limits:
-        if self._model.startswith(MAKERS["anthropic"]):
-            return LONG_CLAUDE if model_named(self._model).context_tokens > 200_000 else CLAUDE
-        if self._format == "anthropic":
-            return CLAUDE
-        if self._is_google:
-            return GEMINI
-        if self._model.startswith(MISTRAL_MODELS):
-            return MISTRAL
-        is_openai = self._model.startswith(MAKERS["openai"])
-        return OPENAI if is_openai or _PROVIDERS.get(self._format) == "openai" else Limits()
+    def _request_limits(self) -> MediaLimits:
+        limits, provider = self._model.media_limits, _PROVIDERS.get(self._format)
+        is_stricter_api = (
+            provider in ("anthropic", "google") and self._model.provider != "anthropic"
+        )
+        if provider and (limits is None or (is_stricter_api and provider != self._model.provider)):
+            limits = typical_profile(provider).media_limits
+        limits = limits or MediaLimits()
+        if self._format == "bedrock":
+            own = asdict(limits)
+            limits = MediaLimits(
+                **{name: min(own[name], most) for name, most in asdict(BEDROCK).items()}
+            )
+        if self._rules.images_max is not None:
+            limits = replace(limits, images=min(limits.images, self._rules.images_max))
+        return limits
 
     def _limited_amounts(self) -> dict[Reason, tuple[float, Callable[[Load, Load], int]]]:
         """By reason: a limit, and how much of it a load takes in a request with another one."""
@@ -191,7 +178,7 @@ class MediaRules:
 
     def why_not(self, piece: Piece, media: Media, is_result: bool) -> Reason | None:
         """Why the model cannot get a file of this kind, from this speaker or from this place."""
-        kinds = self._rules.media
+        kinds = self._model.media
         if media.url and (not media.mime or "*" in media.mime):
             mime = _ENDINGS.get(media.url.partition("?")[0].rpartition(".")[2].lower(), "")
             if mime and (media.kind == "file" or mime.startswith(media.kind)):
@@ -219,7 +206,7 @@ class MediaRules:
         role = piece.message["role"]
         if role in ("system", "developer"):
             return self._is_own(piece) and self._format.startswith("openai")
-        if role != ASSISTANT or not (self._model or self._format in _PROVIDERS):
+        if role != ASSISTANT or not self._is_named:
             return True
         is_openais = self._is_own(piece) and self._format.startswith("openai")
         return is_openais or (self._is_google and self._format != "openai" and bool(media.data))
@@ -228,33 +215,32 @@ class MediaRules:
         """A file that was uploaded stays with its provider."""
         owner = _PROVIDERS.get(source_format(piece.message)) if media.file_id else None
         owner = next((by for url, by in _STORES.items() if media.url.startswith(url)), owner)
-        if owner == "amazon" and self._model.startswith(MAKERS["anthropic"]):
+        if owner == "amazon" and self._model.provider == "anthropic":
             return self._is_own(piece) and is_result and media.kind == "file"
-        if owner == "amazon" and is_result and self._model.startswith("nova"):
+        if owner == "amazon" and is_result and self._model.provider == "amazon":
             return media.kind == "image" and self._format == "bedrock"
         if owner is None or (owner == "google" and self._is_google):
             return True
         if self._format in _PROVIDERS:
             return _PROVIDERS[self._format] == owner
-        return not self._model or self._model.startswith(MAKERS.get(owner, ("nova",)))
+        return self._target.may_be_from(owner)
 
     def _takes_type(self, piece: Piece, media: Media) -> bool:
-        is_named = self._model or self._format in _PROVIDERS
-        if media.kind == "image" and is_named:
+        if media.kind == "image" and self._is_named:
             types = _GOOGLE_IMAGES if self._is_google else IMAGE_TYPES
             if media.mime not in (*types, "image/*", ""):
                 return False
         if self._is_google and media.mime.startswith(_NOT_FOR_GOOGLE):
             return False
         is_as_it_came = self._is_own(piece) and not media.is_mislabelled
-        if self._format == "openai" and piece.part["type"] == "file" and not self._rules.files:
+        if self._format == "openai" and piece.part["type"] == "file" and not self._rules.file_parts:
             is_as_it_came = False
         return (is_as_it_came and self._trusts(media)) or self._carries(media)
 
     def _trusts(self, media: Media) -> bool:
         """Whether a file goes back in its format although no other one would be written so."""
         if self._format == "openai" and media.kind == "file" and media.data:
-            return self._rules.media is None or media.mime == PDF
+            return self._model.media is None or media.mime == PDF
         return self._format != "anthropic"
 
     def _carries(self, media: Media) -> bool:
@@ -266,12 +252,12 @@ class MediaRules:
                 return bool(media.data) and BEDROCK_FORMATS.get(mime) in ("mp3", "wav")
             case "openai" if kind == "image":
                 return bool(media.data_url)
-            case "openai" if self._rules.files:
+            case "openai" if self._rules.file_parts:
                 return is_pdf and not media.url
             case "openai":  # Mistral's API reads documents. A server of its open weights does not.
                 is_read = kind == "file" and mime in _MISTRAL_DOCUMENTS
                 is_there = bool(media.url or (media.data and mime))
-                return is_read and is_there and not self._rules.alternates
+                return is_read and is_there and not self._rules.chat_template
             case "openai-responses":
                 return kind in ("image", "file")
             case "anthropic":
@@ -283,20 +269,20 @@ class MediaRules:
             case "langchain" if kind == "file" and media.url and not self._rules.file_urls:
                 return False
         is_there = bool(media.data_url) or self._format == "langchain"
-        return is_there and (kind != "file" or is_pdf or self._is_google or not self._model)
+        return is_there and (kind != "file" or is_pdf or self._is_google or not self._model.name)
 
     def keeps_text(self, piece: Piece, media: Media) -> bool:
         """Whether a file of text stays a file. Most providers take none."""
         if self._is_google and self._format != "openai":
             return True
-        kinds = self._rules.media
+        kinds = self._model.media
         is_read = self._format == "bedrock" or kinds is None or "file" in kinds
         return is_read and self._is_own(piece) and self._trusts(media)
 
     def has_documents(self, piece: Piece) -> bool:
         """Whether the request takes Claude's or Bedrock's document of text as it is."""
         if self._format == "langchain" and source_format(piece.message) == "langchain":
-            return not self._model or self._model.startswith(MAKERS["anthropic"])
+            return self._target.may_be_from("anthropic")
         return self._format == "anthropic" or (self._format == "bedrock" and self._is_own(piece))
 
     def is_lost(self, piece: Piece) -> bool:

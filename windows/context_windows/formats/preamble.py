@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from context_windows.formats.acceptance import ModelRules, qualified_name, tool_name
+from context_windows.formats.acceptance import Rules, qualified_name, tool_name
 from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.turns import SYSTEM, Arrangement
 from context_windows.messages.parts import TEXT
@@ -187,9 +187,7 @@ def referenced_tools(block: Any) -> set[str]:
     return referenced_tools([block[name] for name in _REFERENCE_HOLDERS if name in block])
 
 
-def unchanged_names(
-    tools: list[Json] | dict[str, Json], format: str, rules: ModelRules
-) -> set[str]:
+def unchanged_names(tools: list[Json] | dict[str, Json], format: str, rules: Rules) -> set[str]:
     """The names of the functions whose definitions go into the request as they were given.
 
     Those are the definitions in the request's own format, unless the provider is known to refuse

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 
-from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects import (
     ai_sdk,
     ai_sdk_model,
@@ -41,6 +41,7 @@ from context_windows.messages.shapes import (
     parse_message,
     string_or_empty,
 )
+from context_windows.models.profiles import ModelProfile
 
 
 class Incoming(NamedTuple):
@@ -67,7 +68,7 @@ class Dialect(Protocol):
     def build_message(self, message: Message, style: str | None, /) -> dict[str, Any]: ...
 
     def build_body(
-        self, arranged: Arrangement, rules: ModelRules, omitted: Omissions, /
+        self, arranged: Arrangement, rules: Rules, omitted: Omissions, /
     ) -> dict[str, Any]: ...
 
 
@@ -208,7 +209,7 @@ def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
     return changed
 
 
-def sent_original(format: str, model: str, message: Message) -> dict[str, Any] | None:
+def sent_original(format: str, model: ModelProfile, message: Message) -> dict[str, Any] | None:
     """The message as it came, if that was in this format or in a shape that is the same in both.
     A request has no use for ids and metadata."""
     source = message.get("source")
@@ -222,10 +223,7 @@ def sent_original(format: str, model: str, message: Message) -> dict[str, Any] |
         return as_it_came(message)
     if came_in not in WITH_CONTENT or format not in WITH_CONTENT:
         return None
-    # Gateways take `cache_control` in OpenAI's messages for these models.
-    takes_marks = (
-        format == "anthropic" or not model or model.startswith(("claude", "gemini", "qwen"))
-    )
+    takes_marks = format == "anthropic" or not model.name or model.caching.accepts_cache_control
     for part in message["parts"]:
         if part["type"] != "text" or (len(part) > 2 and not takes_marks):
             return None

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
@@ -33,9 +33,7 @@ CONTINUE_TEXT = "[continue %s]"
 template prints all tools before each message that equals the last one."""
 
 
-def for_template(
-    turns: Iterable[Turn], rules: ModelRules, seam: Seam, omitted: Omissions
-) -> list[Turn]:
+def for_template(turns: Iterable[Turn], rules: Rules, seam: Seam, omitted: Omissions) -> list[Turn]:
     """The turns in the template's shape. System text must stand at the beginning only."""
     shape = _Shape(rules, seam.template_turn, omitted)
     for turn in turns:
@@ -47,7 +45,7 @@ def for_template(
 class _Shape:
     """The turns so far."""
 
-    def __init__(self, rules: ModelRules, before: LastTurn, omitted: Omissions) -> None:
+    def __init__(self, rules: Rules, before: LastTurn, omitted: Omissions) -> None:
         self.turns: list[Turn] = []
         self._before = before
         self._rules = rules
@@ -64,7 +62,7 @@ class _Shape:
         if turn.speaker == SYSTEM and not self._rules.system_prompt:
             self._omitted.add_message(turn.message, "role_changed", "system text sent as a user's")
             turn = _turn(USER, turn.pieces)
-        if self._rules.alternates:  # Otherwise only the calls change.
+        if self._rules.chat_template:  # Otherwise only the calls change.
             turn = self._joined(self._readable(turn) if turn.speaker == ASSISTANT else turn)
         if not turn.calls:
             self._append(turn)
@@ -144,7 +142,7 @@ class _Shape:
             if not rules.text_before_calls:
                 yield _turn(USER, [_text(CONTINUE_TEXT % turn.calls[0].call_id, texts[0])])
             turn = _turn(ASSISTANT, [piece for piece in turn.pieces if piece.kind != TEXT])
-        is_signed = rules.may_be_hosted and any(piece.signature for piece in turn.pieces)
+        is_signed = rules.model.is_unidentified and any(piece.signature for piece in turn.pieces)
         if rules.parallel_calls or len(turn.calls) == 1 or is_signed:
             yield self._in_order(turn)
             return

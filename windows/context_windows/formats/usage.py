@@ -1,6 +1,6 @@
 """Reads what a provider counted for a request, from the usage in its answer.
 
-Providers differ in what their counts include. `read_counts` gives them one meaning, that of
+Providers differ in what their counts include. `read_usage` gives them one meaning, that of
 OpenTelemetry's conventions for generative AI: the input includes the cache, and the output includes
 the reasoning.
 """
@@ -79,7 +79,7 @@ _REASONING = (
 )
 
 
-class Counts(NamedTuple):
+class Usage(NamedTuple):
     """The tokens of one response."""
 
     input: int
@@ -91,7 +91,7 @@ class Counts(NamedTuple):
     reasoning: int
 
 
-def read_counts(usage: Mapping[str, Any]) -> Counts:
+def read_usage(usage: Mapping[str, Any]) -> Usage:
     """The counts in the usage of any SDK. One that is missing or is no count is 0."""
     name = next((name for name in INPUT_FIELDS if usage.get(name) is not None), "")
     read = sum(_count(usage, each) for each in (name, *INPUT_FIELDS.get(name, ())))
@@ -102,13 +102,13 @@ def read_counts(usage: Mapping[str, Any]) -> Counts:
         written = max(written, _count(usage, "total_tokens") - read)
     by_lifetime = sum(_count(usage, path) for path in _CACHE_WRITE_BY_LIFETIME)
     cached = _count(usage, *_CACHE_READ), _count(usage, *_CACHE_WRITE) or by_lifetime
-    found = [Counts(read, written, *cached, _count(usage, *_REASONING))]
+    found = [Usage(read, written, *cached, _count(usage, *_REASONING))]
     # Anthropic's counts leave out the steps in which the model summarized its input.
     steps = usage.get("iterations")
     for step in map(object_or_empty, steps if isinstance(steps, list) else ()):
         if step.get("type") == "compaction":
-            found.append(read_counts(step))
-    return Counts(*map(sum, zip(*found, strict=True)))
+            found.append(read_usage(step))
+    return Usage(*map(sum, zip(*found, strict=True)))
 
 
 def _count(usage: Mapping[str, Any], *paths: str) -> int:

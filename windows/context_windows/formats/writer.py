@@ -18,6 +18,7 @@ A large window can be given in slices. After None, or if nothing was settled, do
 with the seq that it comes from.
 """
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import groupby
@@ -58,6 +59,7 @@ from context_windows.formats.turns import (
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_windows.messages.rewrites import Rewrite
 from context_windows.messages.shapes import FormatError, Message, compact
+from context_windows.models.catalog import Model
 
 
 class ProviderWindow(NamedTuple):
@@ -301,7 +303,7 @@ _WITH_MARKS = ("anthropic", "bedrock")
 
 def begin(
     format: str,
-    model: str | None = None,
+    model: Model | None = None,
     rewrites: tuple[Rewrite, ...] = (),
     *,
     instructions: Any = None,
@@ -320,20 +322,20 @@ def begin(
     find_dialect(format)
     rules = find_rules(format, model or "")
     if images_max is not None:
-        rules = replace(rules, images_max=images_max)
+        rules = dataclasses.replace(rules, images_max=images_max)
     unchanged = unchanged_names(tools or [], format, rules)
     renamed = app_names(tools or [], unchanged)
-    target = Target(rules, rules.model, rewrites, format, alias=alias, app_names=renamed)
+    target = Target(rules, rewrites, format, alias=alias, app_names=renamed)
     omitted = Omissions()
     repairs = Repairs()
-    if tools and (target.is_claude or target.model.startswith("gpt")):
+    if tools and (target.is_claude or not rules.top_level_unions):
         tools = _repaired_tools(tools, target, repairs, omitted)
     of_tools = write_tools(tools, format, unchanged, omitted) if tools and rules.tools else {}
     if format == "bedrock" and tools is not None and not of_tools:  # Calls need a `toolConfig`.
-        target = target._replace(rules=replace(rules, tools=False))
+        target = target._replace(rules=dataclasses.replace(rules, tools=False))
     kinds = [tool.get("type") for tool in of_tools.get("tools", ())] if format == "openai" else []
     if kinds and "custom" not in kinds:
-        target = target._replace(rules=replace(rules, custom_calls=False))
+        target = target._replace(rules=dataclasses.replace(rules, custom_calls=False))
     if format == "anthropic" and tools is not None:
         names = [tool.get("name") for tool in of_tools.get("tools", ())]
         repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.

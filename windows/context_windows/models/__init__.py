@@ -1,7 +1,8 @@
-"""What is known of a model.
+"""What is known about a model. Only this package looks at a model's name.
 
-    model_named("us.anthropic.claude-opus-4-5-20251101-v1:0").context_tokens
+    model_profile("us.anthropic.claude-opus-4-5-20251101-v1:0").context_tokens
 
-`models.toml` has the context size, the tokenizer and the rules of each model, and `catalog` reads
-it. `names` knows the many names of one model.
+`profiles` defines the description of a model, and `catalog` builds it from two tables:
+`families.toml`, which is written by hand, and `listed.toml`, which `tools/make_models.py`
+generates. `names` reduces the many names of one model to a single one.
 """

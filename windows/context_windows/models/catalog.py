@@ -1,126 +1,194 @@
-"""The context size, the tokenizer and the rules of a model, from models.toml."""
+"""Builds the profile of a model from its name, with `families.toml` and `listed.toml`."""
 
 import re
 import tomllib
-from collections.abc import Mapping
-from fnmatch import fnmatchcase
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from fnmatch import translate
 from functools import lru_cache
 from importlib import resources
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-from context_windows.models.names import (
-    NAME_CHARACTERS_MAX,
-    Name,
-    read_name,
+import msgspec
+
+from context_windows.models.names import NAME_CHARACTERS_MAX, Name, read_name
+from context_windows.models.profiles import (
+    ImageRate,
+    ModelProfile,
+    RequestRules,
+    TokenRates,
 )
 
-T = TypeVar("T")
+Facts = dict[str, Any]
+"""The fields of an entry in `families.toml`, or of several entries merged."""
+
+Model = str | ModelProfile
+"""A model's name, or its profile."""
+
+NO_MODEL = ModelProfile(
+    tokenizer="o200k_base",
+    rules=RequestRules(strict_tool_names=False),
+    rates=TokenRates(
+        image=ImageRate(method="openai_tiles"), unknown_size=(1024, 1024), audio_per_s=10
+    ),
+    is_known=False,
+)
+"""The profile for the empty name. Only the format's rules apply, and media costs as for GPT-4o."""
+
+LONG_CONTEXT_TOKENS = 200_000
+"""A model with a larger context gets its family's `long_context_pages`."""
+
+_GROUPS = ("rules", "caching", "media_limits", "rates")
+"""The tables in an entry that add to those of earlier entries, instead of replacing them."""
+
+_TYPICAL_NAMES = {"anthropic": "claude-3", "google": "gemini-2.5", "openai": "gpt-4o"}
+_NAMES_BY_TOKENIZER = {
+    "claude-3-estimate": "claude-3",
+    "claude-4.7-estimate": "claude",
+    "gemma3": "gemini",
+}
 
 
-UNKNOWN_RULES = ("unique-ids", "template", "one-call", "may-be-hosted", "reasoning-content")
-"""For a name of no known family: any chat template may be behind it."""
+class Tables(NamedTuple):
+    """The contents of the two tables. Callers must not change them."""
+
+    families: Sequence[Facts]
+    listed: Mapping[str, Mapping[str, Any]]
 
 
-class Model(NamedTuple):
-    """What models.toml knows of a model."""
+def model_profile(name: str) -> ModelProfile:
+    """Look up a model by any of its names: a provider's, a router's, Ollama's or a file's.
 
-    rules: tuple[str, ...]
-    """Names in `BY_MODEL`."""
-    context_tokens: int = 0
-    """Most tokens of a request, 0 if unknown."""
-    answer_tokens: int = 0
-    """Most tokens of an answer."""
-    tokenizer: str = ""
-    """What counts its tokens, by its name in `context_windows.tokens`."""
-    is_known: bool = False
-    """Whether the table has the name. If not, its size is that of the smallest similar model."""
-    is_open: bool = False
-    """Whether the name is one of open weights, whose server decides the size."""
-    price_step_tokens: int = 0
-    """A larger request has a higher price for each of its tokens. 0 if there is no such size."""
+        model_profile("gpt-5.2").context_tokens
 
-    @property
-    def window_tokens_max(self) -> int:
-        """What is left for a window if the answer gets its room, at most a quarter."""
-        return self.context_tokens - min(self.answer_tokens, self.context_tokens // 4)
-
-    @property
-    def budget_tokens(self) -> int:
-        """The default budget. It ends 2 % below a price step, as a provider counts a few tokens
-        that no window has."""
-        return min(
-            self.window_tokens_max, self.price_step_tokens * 98 // 100 or self.context_tokens
-        )
+    Any text is accepted. For a name that our table lacks, the profile has `is_known=False`, and
+    cautious guesses.
+    """
+    return _model_profile(name[:NAME_CHARACTERS_MAX]) if name else NO_MODEL
 
 
-def model_named(name: str) -> Model:
-    """What is known of a model, by any of its names."""
-    return _model_named(name[:NAME_CHARACTERS_MAX])
+def profile_of(model: Model) -> ModelProfile:
+    """The profile for a name, or the given profile itself."""
+    return model_profile(model) if isinstance(model, str) else model
+
+
+def typical_profile(provider: str) -> ModelProfile:
+    """The profile that stands for a provider's models if only the provider is known."""
+    return model_profile(_TYPICAL_NAMES.get(provider, ""))
+
+
+@lru_cache(maxsize=16)
+def tokenizer_profile(tokenizer: str) -> ModelProfile:
+    """The profile by which tokens are counted if a caller names a tokenizer, but no model."""
+    if tokenizer not in _NAMES_BY_TOKENIZER:
+        return NO_MODEL
+    typical = model_profile(_NAMES_BY_TOKENIZER[tokenizer])
+    return replace(NO_MODEL, provider=typical.provider, rates=typical.rates)
 
 
 @lru_cache(maxsize=1024)
-def _model_named(given: str) -> Model:
-    table = model_table()
-    model = find_model(given, table)
-    limit = table["hosts"].get(given.lower())
-    return (
-        model if limit is None else model._replace(context_tokens=limit[0], answer_tokens=limit[1])
+def _model_profile(name: str) -> ModelProfile:
+    return build_profile(name, read_tables())
+
+
+@lru_cache(maxsize=1)
+def read_tables() -> Tables:
+    """Read both tables from the package. This takes about 0.1 s, once."""
+    families, listed = (
+        tomllib.loads(resources.files(__package__).joinpath(file).read_text("utf-8"))
+        for file in ("families.toml", "listed.toml")
     )
+    return Tables(families["family"], listed)
 
 
-def find_model(given: str, table: Mapping[str, Any]) -> Model:
-    """The model of this name in a table like models.toml, as its maker offers it."""
-    name = read_name(given)
-    rules = _by_pattern(name.plain, table["rules"])
-    tokenizer = _by_pattern(name.plain, table["tokenizers"]) or ""
-    size = table["tokens"].get(name.dated)
-    weights = _by_pattern(name.dated, table["open"])
-    if weights and (size is None or name.is_weights):
-        context = _size_in_name(name, weights["tokens"])
-        rules = ("unique-ids", *(rules or ()), "template", *weights["rules"])
-        return Model(rules, context, context // 4, tokenizer, is_known=True, is_open=True)
-    is_known = size is not None or (name.plain in table["tokens"] and not name.is_weights)
-    context, answer = size or ((0, 0) if name.is_weights else _smallest_like(name, table))
-    if not context:
-        rules = ("unique-ids", *rules, "template") if rules else UNKNOWN_RULES
-    step = table["price_steps"].get(name.dated) or table["price_steps"].get(name.plain, 0)
-    return Model(tuple(rules or ()), context, answer, tokenizer, is_known, False, step)
+def build_profile(given: str, tables: Tables) -> ModelProfile:
+    """The profile of the model with this name, according to these tables."""
+    name, listed = read_name(given), tables.listed
+    facts = _matching_facts(name.plain, tables.families)
+    weights = _matching_facts(name.dated, tables.families).get("weights")
+    if weights and (name.is_weights or name.dated not in listed["tokens"]):
+        _add_open_weights(facts, name, weights)
+    else:
+        _add_hosted_size(facts, name, listed)
+    if facts.get("is_open") or facts.get("hosted_with_template"):
+        _add_template_costs(facts)
+    if facts["context_tokens"] > LONG_CONTEXT_TOKENS and "long_context_pages" in facts:
+        facts["media_limits"]["pages"] = facts["long_context_pages"]
+    if name.plain in listed["media"]:
+        facts["media"] = listed["media"][name.plain]
+    if given.lower() in listed["hosts"]:
+        facts["context_tokens"], facts["answer_tokens"] = listed["hosts"][given.lower()]
+    if name.is_ollama and facts["rules"].get("reasoning_field"):
+        facts["rules"]["reasoning_field"] = "reasoning"  # Ollama reads no other field.
+    if "/" in given:  # A router, such as OpenRouter, serves every model through OpenAI's API.
+        facts["default_format"] = "openai"
+    return msgspec.convert({**facts, "name": name.plain}, ModelProfile)
 
 
-def media_of(plain: str, table: Mapping[str, list[str]]) -> frozenset[str] | None:
-    """The kinds of media that a model reads, by the first pattern that fits. None if none does."""
-    fitting = (kinds for pattern, kinds in table.items() if fnmatchcase(plain, pattern))
-    return next(map(frozenset, fitting), None)
+def _matching_facts(name: str, families: Sequence[Facts]) -> Facts:
+    """The entries that match a name, merged into new dictionaries."""
+    facts: Facts = {"rules": {}, "rates": {}}
+    for entry in families:
+        if _pattern(entry["names"]).match(name):
+            facts |= entry | {
+                key: facts.get(key, {}) | entry[key] for key in _GROUPS if key in entry
+            }
+    return facts
 
 
-def _size_in_name(name: Name, tokens: int) -> int:
-    """The size of a family, or the lower one that a name such as `phi-3-mini-4k` states."""
-    stated = re.search(r"-(\d{1,3})k(?:-|$)", name.plain)
-    return min(tokens, max(1, int(stated[1])) * 1024) if stated else tokens
+@lru_cache(maxsize=1024)
+def _pattern(names: str) -> re.Pattern[str]:
+    return re.compile("|".join(map(translate, names.split())))
 
 
-def _smallest_like(name: Name, table: Mapping[str, Any]) -> tuple[int, int]:
-    """The size for a name that the table lacks: the smallest of the names that have the most words
-    in common with it, at least two, and of the patterns that fit it. (0, 0) if there are none."""
+def _add_open_weights(facts: Facts, name: Name, weights: Facts) -> None:
+    rules = dict(weights)
+    tokens = rules.pop("tokens")
+    if stated := re.search(r"-(\d{1,3})k(?:-|$)", name.plain):  # as in `phi-3-mini-4k`
+        tokens = min(tokens, max(1, int(stated[1])) * 1024)
+    facts["rules"] |= {"chat_template": True, **rules}
+    facts |= {"context_tokens": tokens, "answer_tokens": tokens // 4, "is_open": True}
+
+
+def _add_hosted_size(facts: Facts, name: Name, listed: Mapping[str, Mapping[str, Any]]) -> None:
+    sizes, steps = listed["tokens"], listed["price_steps"]
+    size = sizes.get(name.dated)
+    facts["is_known"] = size is not None or (name.plain in sizes and not name.is_weights)
+    if size is None:
+        size = (0, 0) if name.is_weights else _smallest_similar(name, facts, sizes)
+    facts["context_tokens"], facts["answer_tokens"] = size
+    facts["price_step_tokens"] = steps.get(name.dated) or steps.get(name.plain, 0)
+    if facts["context_tokens"]:
+        return
+    # Nothing shows who serves this model, so a chat template may be behind the name.
+    rules = facts["rules"]
+    has_own_rules = rules.get("chat_template") or rules.get("openai_features") is False
+    if not has_own_rules:
+        rules |= {"parallel_calls": False, "reasoning_field": "reasoning_content"}
+        facts["is_unidentified"] = True
+    rules["chat_template"] = True
+
+
+def _smallest_similar(name: Name, facts: Facts, sizes: Mapping[str, list[int]]) -> tuple[int, int]:
+    """The context and answer size for an unlisted name, or (0, 0) if nothing is similar.
+
+    It is the smallest among the family's own size and the listed names that share the most leading
+    words with this one. They must share at least two words.
+    """
     similar: list[list[int]] = []
     beginning = name.dated
     while "-" in beginning and not similar:
-        similar = [
-            size for each, size in table["tokens"].items() if f"{each}-".startswith(f"{beginning}-")
-        ]
+        similar = [size for each, size in sizes.items() if f"{each}-".startswith(f"{beginning}-")]
         beginning = beginning.rpartition("-")[0]
-    similar += [size for each, size in table["newer"].items() if fnmatchcase(name.plain, each)]
+    if "context_tokens" in facts:
+        similar.append([facts["context_tokens"], facts.get("answer_tokens", 0)])
     context, answer = min(similar, key=lambda size: (size[0], -size[1]), default=(0, 0))
     return context, answer
 
 
-def _by_pattern(name: str, table: Mapping[str, T]) -> T | None:
-    """The entry with the longest pattern that fits."""
-    patterns = [pattern for pattern in table if fnmatchcase(name, pattern)]
-    return table[max(patterns, key=len)] if patterns else None
-
-
-@lru_cache(maxsize=1)
-def model_table() -> dict[str, Any]:
-    """The content of models.toml. Callers must not change it."""
-    return tomllib.loads(resources.files(__package__).joinpath("models.toml").read_text("utf-8"))
+def _add_template_costs(facts: Facts) -> None:
+    """A hosted model only has the template's markup of tools, as its provider bills no more."""
+    costs = dict(facts["template"])
+    markup = {key: costs.pop(key) for key in ("call", "argument", "result") if key in costs}
+    template = costs if facts.get("is_open") else {}
+    facts["rates"] |= {"markup": markup, "template": {**template, "spaced": True}}

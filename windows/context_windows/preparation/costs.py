@@ -34,6 +34,7 @@ from context_windows.messages.parts import (
     shown_part,
     without_thoughts,
 )
+from context_windows.models.catalog import Model
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.window.identifiers import count_identifiers
@@ -77,7 +78,7 @@ def prepare_all(
     messages: Sequence[NewMessage],
     tokenizer: str,
     has_key: bool,
-    model: str = "",
+    model: Model = "",
     strategy: Strategy = DEFAULT_STRATEGY,
     deferred: Mapping[str, int] = NO_COSTS,
 ) -> tuple[PreparedMessage, ...]:
@@ -93,13 +94,14 @@ def _prepare(
     message: NewMessage,
     tokenizer: str,
     has_key: bool,
-    model: str,
+    model: Model,
     strategy: Strategy,
     deferred: Mapping[str, int],
 ) -> PreparedMessage:
     """A client's `token_count` wins over the server's count and is spread over the parts."""
     if message.usage is not None and not message.usage.model:
-        named = msgspec.structs.replace(message.usage, model=model or UNKNOWN_MODEL)
+        name = model if isinstance(model, str) else model.name
+        named = msgspec.structs.replace(message.usage, model=name or UNKNOWN_MODEL)
         message = msgspec.structs.replace(message, usage=named)
     parts = message.parts
     outputs = None
@@ -153,7 +155,7 @@ def _with_list_costs(
 
 
 def _compress(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str, compression: Compression
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model, compression: Compression
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
     """The parts as a window has them, and `PartInfo.compressed` of each."""
     shown, shorter = list(parts), list[Compressed | None]([None] * len(parts))
@@ -168,7 +170,7 @@ def _compress(
 
 
 def count_bare(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: str
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: Model
 ) -> tuple[int, ...]:
     """`PartInfo.bare_tokens` of each part; nothing if none has media."""
     costs = [0] * len(parts)
@@ -186,7 +188,7 @@ def count_cuts(
     counted: Sequence[int],
     costs: Sequence[int],
     beside: Mapping[int, int],
-    model: str,
+    model: Model,
 ) -> tuple[tuple[int, ...], ...]:
     """For each part, the costs of its cuts; nothing if all parts are short. Where a client has
     given `costs` other than those `counted`, the cuts follow in proportion."""
@@ -202,7 +204,9 @@ def count_cuts(
     return tuple(costs_by_part)
 
 
-def _light_cut_sizes(tokenizer: str, part: Mapping[str, Any], whole: int, model: str) -> list[int]:
+def _light_cut_sizes(
+    tokenizer: str, part: Mapping[str, Any], whole: int, model: Model
+) -> list[int]:
     """Upper bounds for the tokens of `light_cuts`, from the `whole` part's. Counting what they
     remove takes a seventh of the time of counting what they keep."""
     count = partial(tokens.count_text, tokenizer)
@@ -211,7 +215,7 @@ def _light_cut_sizes(tokenizer: str, part: Mapping[str, Any], whole: int, model:
     return [most - count(removed) + count(marker) for removed, marker in light_cuts(part)]
 
 
-def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]:
+def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: Model) -> list[int]:
     """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
     carry."""
     sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
@@ -225,7 +229,7 @@ def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: str) -> list[int]
 
 
 def add_sent_beside(
-    counts: list[int], message: Mapping[str, Any], tokenizer: str, model: str
+    counts: list[int], message: Mapping[str, Any], tokenizer: str, model: Model
 ) -> dict[int, int]:
     """Add the cost of what goes back to a model because it came with the message. Returns the share
     that stays when a part is cut, by position."""

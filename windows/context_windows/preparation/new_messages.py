@@ -19,7 +19,7 @@ from context_windows.formats.usage import (
     MODEL_CHARACTERS_MAX,
     TokenUsage,
     is_summed,
-    read_counts,
+    read_usage,
 )
 from context_windows.messages.parts import check_part
 from context_windows.messages.shapes import FormatError, object_or_empty
@@ -332,7 +332,7 @@ def parse_usage(
 ) -> TokenUsage | None:
     """The usage of a message; None if it has no count that is known. An answer is not refused for
     that: its provider may count in a way of its own. Raises `InvalidRequest`."""
-    counts = read_counts(usage)
+    counts = read_usage(usage)
     if not any(counts):
         return None
     if max(counts) > COUNT_MAX:

@@ -25,11 +25,10 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 from context_windows.api.cache import Cache
 from context_windows.api.settings import Arguments, Settings, read_settings
 from context_windows.errors import ApiError, InvalidFile, InvalidRequest
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile
 from context_windows.replay import methods
 from context_windows.replay.picture import picture
 from context_windows.replay.prices import Prices, read_prices
-from context_windows.replay.prompt_caches import cached_tokens_min
 from context_windows.replay.recordings import Recording
 from context_windows.replay.report import Result, as_json, report, tables_of
 from context_windows.replay.samples import Chosen, Sample
@@ -104,7 +103,7 @@ def run(options: argparse.Namespace) -> None:
         if skipped:
             print(f"Skipped for having too few model calls or tokens: {skipped:,}.")
         print(f"\n{report(tables)}")
-        least = cached_tokens_min(plain_name(options.model))
+        least = model_profile(options.model).caching.tokens_min
         print(f"This model is taken to cache nothing below {least:,} tokens.")
     try:
         options.plot.write_text(picture(title, tables), "utf-8")
@@ -136,7 +135,7 @@ class _Comparison(NamedTuple):
             model=model,
             budget=budget,
             policy=policy,
-            format="anthropic" if plain_name(model).startswith("claude") else "openai",
+            format="anthropic" if model_profile(model).provider == "anthropic" else "openai",
             instructions=config.get("instructions"),
             tools=config.get("tools"),
         )

@@ -5,7 +5,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from context_windows.errors import InvalidRequest
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile
 from context_windows.replay.prompt_caches import Input
 
 OUTPUT_FACTOR = 5
@@ -59,7 +59,7 @@ def _listed(model: str, tier: int) -> Rates:
 
     size = tier * TIER_TOKENS
     plain, read, written = (
-        genai_prices.calc_price(usage, plain_name(model))
+        genai_prices.calc_price(usage, model_profile(model).name)
         for usage in (
             genai_prices.Usage(input_tokens=size, output_tokens=size),
             genai_prices.Usage(input_tokens=size, cache_read_tokens=size),

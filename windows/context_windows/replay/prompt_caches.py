@@ -7,7 +7,6 @@ The rules and their sources are those of `formats.cache_marks`. A pause that is 
 `CACHE_LIFETIME_MS` empties the cache.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, NamedTuple
@@ -17,9 +16,8 @@ import msgspec
 from context_windows import formats, tokens
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, count_marks, without_marks
+from context_windows.models.catalog import Model, profile_of
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
-
-_LARGER_MINIMUMS = {r"claude-(opus-4-[56]|haiku-4-5)": 4_096, r"claude-3(-5)?-haiku": 2_048}
 
 OPENAI_MARKS_MAX, OPENAI_POSITIONS_MAX = 3, 80
 """The marks that GPT-5.6 writes besides its own at the end, and the positions that it compares."""
@@ -69,12 +67,6 @@ class BlockReader:
         return [*first, last._replace(is_marked=count_marks(message) > 0)]
 
 
-def cached_tokens_min(model: str) -> int:
-    """The model with this plain name caches no shorter beginning."""
-    larger = (count for name, count in _LARGER_MINIMUMS.items() if re.match(name, model))
-    return next(larger, 1_024)
-
-
 class Prefixes:
     """A key and the tokens for each beginning of a request, the shortest first."""
 
@@ -94,9 +86,9 @@ class PromptCache:
     any beginning of an earlier request is cached. Each request begins with `prompt_tokens` that all
     conversations share, so they are always cached."""
 
-    def __init__(self, provider: str, model: str = "", prompt_tokens: int = 0) -> None:
+    def __init__(self, provider: str, model: Model = "", prompt_tokens: int = 0) -> None:
         self._provider, self._prompt_tokens = provider, prompt_tokens
-        self._tokens_min = cached_tokens_min(model) - prompt_tokens
+        self._tokens_min = profile_of(model).caching.tokens_min - prompt_tokens
         self._written: dict[int, None] = {}
         """Keys of beginnings, the oldest first."""
         self._used_ms = 0

@@ -15,7 +15,6 @@ from context_windows import tokens
 from context_windows.api.settings import Settings
 from context_windows.formats.cache_marks import marking_provider
 from context_windows.messages.parts import CALL, call_and_result
-from context_windows.models.names import plain_name
 from context_windows.preparation.histories import History
 from context_windows.replay import methods
 from context_windows.replay.contents import Content, View
@@ -74,8 +73,8 @@ class _Run:
 
     def __init__(self, recording: Recording, settings: Settings, prices: Prices) -> None:
         self._recording, self._settings, self._prices = recording, settings, prices
-        self._provider = marking_provider(settings.format, model := plain_name(settings.model))
-        self._cache = PromptCache(self._provider, model, recording.prompt_tokens)
+        self._provider = marking_provider(settings.format, settings.model)
+        self._cache = PromptCache(self._provider, settings.model, recording.prompt_tokens)
         self._view = View(recording.contents, settings.preamble.sizes.tokens)
         self._score, self._now_ms = Score(), 0
         self._prepared = recording.prepared(settings)[:]

@@ -20,7 +20,6 @@ from context_windows.tokens.counting import (
     needs_thread,
     with_markup,
 )
-from context_windows.tokens.rates import find_rates
 from context_windows.tokens.tokenizers import (
     DEFAULT_TOKENIZER,
     TOKENIZERS,
@@ -45,7 +44,6 @@ __all__ = [
     "count_text",
     "count_tools",
     "distribute",
-    "find_rates",
     "is_loaded",
     "is_plain_text",
     "needs_thread",

@@ -45,8 +45,10 @@ from context_windows.messages.parts import (
     without_output,
 )
 from context_windows.messages.shapes import Part
+from context_windows.models.catalog import Model, profile_of
+from context_windows.models.profiles import ModelProfile, ToolMarkup
 from context_windows.tokens.media import MEDIA_TOKENS_MAX, media_tokens, stub_tokens
-from context_windows.tokens.rates import Markup, Rates, find_rates
+from context_windows.tokens.rates import counting_profile, inserted_answer_tokens, reads_reasoning
 from context_windows.tokens.tokenizers import short_counter, token_counter
 from context_windows.tokens.vocabularies import ESTIMATES
 
@@ -202,7 +204,7 @@ def _slice_end(text: str, start: int) -> int:
 # --- parts ---------------------------------------------------------------------------------------
 
 
-def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = "") -> list[int]:
+def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model = "") -> list[int]:
     """The cost of each part of a message for `model`, in order. The first one that costs anything
     has what a chat template adds to the message. Raises UnknownTokenizer."""
     if len(parts) == 1:
@@ -212,54 +214,54 @@ def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str =
             and type(text := part.get("text")) is str
             and len(text) <= SLICE_CHARS_MAX
         ):
-            markup = find_rates(tokenizer, model).template.message if model else 0
+            markup = profile_of(model).rates.template.message
             return [short_counter(tokenizer)(text) + markup]
     return with_markup(tokenizer, [count_part(tokenizer, part, model) for part in parts], model)
 
 
-def with_markup(tokenizer: str, counts: list[int], model: str) -> list[int]:
+def with_markup(tokenizer: str, counts: list[int], model: Model) -> list[int]:
     """`count_parts` from the results of `count_part`. Changes `counts`."""
-    markup = find_rates(tokenizer, model).template.message if model else 0
+    markup = profile_of(model).rates.template.message
     if markup and any(counts):
         counts[counts.index(next(filter(None, counts)))] += markup
     return counts
 
 
-def count_part(tokenizer: str, part: Mapping[str, Any], model: str = "") -> int:
+def count_part(tokenizer: str, part: Mapping[str, Any], model: Model = "") -> int:
     """The cost of one part for `model`. Raises UnknownTokenizer."""
     if part["type"] == "text" and isinstance(text := part.get("text"), str):
         return count_text(tokenizer, text)
-    kind, rates = part_kind(part), find_rates(tokenizer, model)
+    kind, profile = part_kind(part), counting_profile(tokenizer, model)
     if kind == UNSEEN:
         return 0
     if kind == REASONING:
-        return _count_reasoning(tokenizer, part, rates) if rates.template.reads_reasoning else 0
+        return _count_reasoning(tokenizer, part, profile) if reads_reasoning(profile) else 0
     if kind == MEDIA:
-        return _count_media(tokenizer, _pieces(part)[0], rates)
+        return _count_media(tokenizer, _pieces(part)[0], profile)
     if kind == PROVIDER_SUMMARY:
         maker = summary_provider(part)
         if maker == "anthropic":
-            return SUMMARY_FRAME_TOKENS + _count_object(tokenizer, part, rates)
-        if rates.provider not in ("", maker):
+            return SUMMARY_FRAME_TOKENS + _count_object(tokenizer, part, profile)
+        if profile.provider not in (None, maker):
             return 0  # OpenAI's encrypted summary is not sent to another provider.
     if pieces := _tool_pieces(part, kind):
-        return _count_tool(tokenizer, part, pieces, rates)
-    return _count_object(tokenizer, part, rates)
+        return _count_tool(tokenizer, part, pieces, profile)
+    return _count_object(tokenizer, part, profile)
 
 
-def _count_reasoning(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
+def _count_reasoning(tokenizer: str, part: Mapping[str, Any], profile: ModelProfile) -> int:
     """The cost of its text, or of encrypted reasoning, of which the text is at most a summary. A
     signature counts only without a text: it then contains the reasoning."""
     text = sent_reasoning(part)
     if text is None:
-        return _count_object(tokenizer, part, rates)
+        return _count_object(tokenizer, part, profile)
     separated = separate(part)
     chars = max(separated.encrypted_chars, 0 if text.strip() else separated.signature_chars)
-    return max(count_text(tokenizer, text), _encrypted_tokens(chars, rates))
+    return max(count_text(tokenizer, text), _encrypted_tokens(chars, profile))
 
 
-def _encrypted_tokens(chars: int, rates: Rates) -> int:
-    return max(0, chars - rates.envelope_chars) // ENCRYPTED_CHARS_PER_TOKEN
+def _encrypted_tokens(chars: int, profile: ModelProfile) -> int:
+    return max(0, chars - profile.rates.envelope_chars) // ENCRYPTED_CHARS_PER_TOKEN
 
 
 def _pieces(part: Mapping[str, Any]) -> list[Piece]:
@@ -275,32 +277,38 @@ def _tool_pieces(part: Mapping[str, Any], kind: int) -> list[Piece]:
     return [] if pieces[0].kind == OTHER or is_hosted(pieces[0]) else pieces
 
 
-def _count_tool(tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], rates: Rates) -> int:
+def _count_tool(
+    tokenizer: str, part: Mapping[str, Any], pieces: list[Piece], profile: ModelProfile
+) -> int:
     results = [piece for piece in pieces if piece.kind == RESULT]
-    tokens = sum(_count_output(tokenizer, result, rates) for result in results)
-    if rates.signed_calls and pieces[0].signature:
+    tokens = sum(_count_output(tokenizer, result, profile) for result in results)
+    rates = profile.rates
+    if rates.bills_signatures and pieces[0].signature:
         tokens += base64_chars(pieces[0].signature.value) * 2 // 9  # billed: 4.7 characters a token
     if rates.markup is None:
-        return tokens + _count_object(tokenizer, without_output(part) if results else part, rates)
+        return tokens + _count_object(tokenizer, without_output(part) if results else part, profile)
+    tokens += len(results) * inserted_answer_tokens(profile)
     return tokens + sum(
         _count_markup(tokenizer, piece, rates.markup, rates.template.spaced) for piece in pieces
     )
 
 
-def _count_output(tokenizer: str, result: Piece, rates: Rates) -> int:
+def _count_output(tokenizer: str, result: Piece, profile: ModelProfile) -> int:
     sent = contents(result)
     if isinstance(sent, str):
-        return count_text(tokenizer, _compact_json(sent) if rates.template.quotes_results else sent)
-    return sum(_count_media(tokenizer, piece, rates) for piece in sent)
+        return count_text(
+            tokenizer, _compact_json(sent) if profile.rates.template.quotes_results else sent
+        )
+    return sum(_count_media(tokenizer, piece, profile) for piece in sent)
 
 
-def _count_media(tokenizer: str, piece: Piece, rates: Rates) -> int:
+def _count_media(tokenizer: str, piece: Piece, profile: ModelProfile) -> int:
     """The cost of a file, or of a text that stands with files or in place of one."""
-    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, rates)
+    cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, profile)
     return count_text(tokenizer, cost) if isinstance(cost, str) else cost
 
 
-def _count_markup(tokenizer: str, piece: Piece, markup: Markup, spaced: bool) -> int:
+def _count_markup(tokenizer: str, piece: Piece, markup: ToolMarkup, spaced: bool) -> int:
     """The cost of a call, or of a result without its output."""
     tokens = count_text(tokenizer, piece.name)
     if piece.kind == RESULT:
@@ -321,29 +329,29 @@ def _count_value(tokenizer: str, value: Any, spaced: bool) -> int:
     return count_text(tokenizer, msgspec.json.format(json, indent=0) if spaced else json)
 
 
-def _count_object(tokenizer: str, part: Mapping[str, Any], rates: Rates) -> int:
+def _count_object(tokenizer: str, part: Mapping[str, Any], profile: ModelProfile) -> int:
     """The cost of a part that a model gets as JSON, or of a part with binary data."""
     json = _compact_json(part)
     if not may_have_binary(json):
-        return _count_with_stubs(tokenizer, json, rates)
+        return _count_with_stubs(tokenizer, json, profile)
     separated = separate(part)
-    media = sum(_count_media(tokenizer, _pieces(each)[0], rates) for each in separated.media)
-    hidden = _encrypted_tokens(separated.encrypted_chars, rates)
-    return _count_with_stubs(tokenizer, _compact_json(separated.text), rates) + hidden + media
+    media = sum(_count_media(tokenizer, _pieces(each)[0], profile) for each in separated.media)
+    hidden = _encrypted_tokens(separated.encrypted_chars, profile)
+    return _count_with_stubs(tokenizer, _compact_json(separated.text), profile) + hidden + media
 
 
-def _count_with_stubs(tokenizer: str, json: str, rates: Rates) -> int:
+def _count_with_stubs(tokenizer: str, json: str, profile: ModelProfile) -> int:
     """A file in an unknown member costs what its content is: media, or else encrypted data."""
     if SIGN not in json:
         return count_text(tokenizer, json)
     tokens = count_text(tokenizer, with_notes(json, ""))
     for _, stub in find_stubs(json.encode()):
-        tokens += stub_tokens(stub, rates) or _encrypted_tokens(stub.base64_chars, rates)
+        tokens += stub_tokens(stub, profile) or _encrypted_tokens(stub.base64_chars, profile)
     return min(tokens, MEDIA_TOKENS_MAX)
 
 
 def count_outputs(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: str = ""
+    tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model = ""
 ) -> dict[int, int]:
     """The cost of the output alone, by position, for parts that contain a call and its result.
 
@@ -353,18 +361,20 @@ def count_outputs(
     for position, part in enumerate(parts):
         pieces = _tool_pieces(part, CALL_AND_RESULT) if part_kind(part) == CALL_AND_RESULT else []
         if len(pieces) == 2:
-            costs[position] = _count_output(tokenizer, pieces[1], find_rates(tokenizer, model))
+            costs[position] = _count_output(
+                tokenizer, pieces[1], counting_profile(tokenizer, model)
+            )
     return costs
 
 
-def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: str = "") -> bool:
+def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: Model = "") -> bool:
     """Whether the part is a text or a result that a model gets as the string that it is. It then
     costs `count_text` of that string, and a rest that does not depend on the string."""
     if part["type"] == "text":
         return True
     match _tool_pieces(part, part_kind(part)):
         case [Piece(value=str(text)) as piece] if piece.kind == RESULT and text.strip():
-            is_quoted = find_rates(tokenizer, model).template.quotes_results
+            is_quoted = profile_of(model).rates.template.quotes_results
             return not (is_quoted or may_hold_media(text))
     return False
 

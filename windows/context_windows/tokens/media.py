@@ -34,7 +34,9 @@ from context_windows.messages.media import (
     text_in,
 )
 from context_windows.messages.shapes import Part
-from context_windows.tokens.rates import NO_MODEL, Rates, Size, find_rates
+from context_windows.models.catalog import NO_MODEL, typical_profile
+from context_windows.models.profiles import ModelProfile
+from context_windows.tokens.rates import Size, image_tokens
 
 DEFAULT_S: Final = 60
 """Assumed length of sound or video at a URL."""
@@ -61,39 +63,39 @@ ignored."""
 MEDIA_TOKENS_MAX: Final = 10_000_000
 """Maximum cost of a part, for any size that it states. Equal to the largest budget of a context."""
 
-_MODEL_OF = {"anthropic": "claude-3", "google": "gemini-2.5"}
 
-
-def media_tokens(part: Part, media: Media | None, rates: Rates) -> int | str:
+def media_tokens(part: Part, media: Media | None, model: ModelProfile) -> int | str:
     """The cost of a media part in tokens, or the text to count if it is a text file. `media` is
     None if the part has no content that a provider could load. Never raises."""
     if text := text_in(media) if media else document_text(part):
         stub = parse_stub(media.data) if media else None
         return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
     claims = read_claims(part, MEASURE_MAX)
-    if rates is NO_MODEL:
-        models = (_MODEL_OF[name] for name in claims.providers if name in _MODEL_OF)
-        rates = find_rates("", next(models, ""))
+    if model is NO_MODEL:  # The part itself may show which provider it is for.
+        named = (each for each in claims.providers if each in ("anthropic", "google"))
+        model = next(map(typical_profile, named), NO_MODEL)
     media = media or Media(media_kind(part), "")
-    return min(MEDIA_TOKENS_MAX, _binary_tokens(media, claims, rates))
+    return min(MEDIA_TOKENS_MAX, _binary_tokens(media, claims, model))
 
 
-def stub_tokens(stub: Stub, rates: Rates) -> int | None:
+def stub_tokens(stub: Stub, model: ModelProfile) -> int | None:
     """The cost of a file in a member that no format knows; None unless its content is media."""
     mime = media_type(stub)
     if not mime.startswith(BINARY_TYPES):
         return None
     part = file_part(mime, stub.text)
-    cost = media_tokens(part, parse_media(part), rates)
+    cost = media_tokens(part, parse_media(part), model)
     return cost if isinstance(cost, int) else None
 
 
-def _binary_tokens(media: Media, claims: Claims, rates: Rates) -> int:
-    # Some hosts read documents for every model.
-    if rates.media is not None and media.kind not in (*rates.media, "file"):
+def _binary_tokens(media: Media, claims: Claims, model: ModelProfile) -> int:
+    # Some hosts read documents for every model. Apps send turns with sound to OpenAI's audio model.
+    is_rerouted = media.kind == "audio" and model.provider == "openai" and not model.is_open
+    if model.media is not None and media.kind not in (*model.media, "file") and not is_rerouted:
         return NOTE_TOKENS
+    rates = model.rates
     if media.kind == "image":
-        return rates.image(_size(media, claims) or rates.unknown_size, claims.detail)
+        return image_tokens(rates.image, _size(media, claims) or rates.unknown_size, claims.detail)
     if media.kind == "file":
         return math.ceil(claims.pages or _pages(media)) * rates.page or NOTE_TOKENS
     seconds = claims.duration_s or _seconds(media)

@@ -53,7 +53,7 @@ from context_windows.compaction.selection import (
 )
 from context_windows.compaction.shortening import shorten
 from context_windows.errors import ApiError
-from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_counts
+from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_usage
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import Item, info_decoder, live_item
 from context_windows.window.ranges import Range, without
@@ -459,7 +459,7 @@ class Scheduler:
         replica = self._shards.held(run.key[0])
         if replica is None or not isinstance(run.compactor, Summarize):
             return
-        for counts in [read_counts(each) for each in billed if isinstance(each, dict)]:
+        for counts in [read_usage(each) for each in billed if isinstance(each, dict)]:
             bounded = [min(count, COUNT_MAX) for count in counts]
             usage = TokenUsage(run.compactor.model[:MODEL_CHARACTERS_MAX], *bounded)
             charge = Charge(0, Payer(tenant), usage, purpose="summary")

@@ -5,7 +5,7 @@ from itertools import takewhile
 
 from context_node.state.shard.context import Context, calibration, calibration_max, extra_tokens
 from context_windows.messages.parts import CALL_AND_RESULT, HOSTED, RESULT, PartInfo
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.tokens.vocabularies import ESTIMATES
@@ -47,7 +47,7 @@ def answered_extra(
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
     is_named = model and writer not in ("", meta.config.alias)
-    if is_named and model_named(writer).tokenizer != model_named(model).tokenizer:
+    if is_named and model_profile(writer).tokenizer != model_profile(model).tokenizer:
         return None
     if last.window_version is not None and last.window_version < window.rewritten_version:
         return None

@@ -58,9 +58,9 @@ from context_windows.compaction.limits import limits_of
 from context_windows.compaction.plan import Plan, is_due
 from context_windows.errors import Unprocessable
 from context_windows.messages.parts import encode_json
-from context_windows.models.catalog import model_named
+from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import defers
-from context_windows.tokens import find_rates
+from context_windows.tokens.rates import cost_factors
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
@@ -288,7 +288,9 @@ def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
 
 
 def _model_budget(read: ReadWindow | None) -> int:
-    return model_named(read.model_family or read.model).budget_tokens if read and read.model else 0
+    return (
+        model_profile(read.model_family or read.model).budget_tokens if read and read.model else 0
+    )
 
 
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
@@ -300,11 +302,11 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
         return request
     if read is not None and read.model and not (own and own.has_own_budget):
         named = request.model_family or request.model
-        budget = model_named(named).budget_tokens if named else own.token_budget if own else 0
+        budget = model_profile(named).budget_tokens if named else own.token_budget if own else 0
         if _model_budget(read) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
     if own and own.has_own_budget and request.model not in (None, own.model, own.alias):
-        budget = model_named(request.model_family or request.model or "").window_tokens_max
+        budget = model_profile(request.model_family or request.model or "").window_tokens_max
         if 0 < budget < own.token_budget:
             return replace(request, token_budget=budget)
     return request
@@ -323,8 +325,7 @@ async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | Non
 
 def _counts_differ(old: Config, new: Config) -> bool:
     """Whether the same message costs something else under the two configurations."""
-    old_rates, new_rates = (find_rates(each.tokenizer, each.model) for each in (old, new))
-    return old.tokenizer != new.tokenizer or old_rates != new_rates
+    return cost_factors(old.tokenizer, old.model) != cost_factors(new.tokenizer, new.model)
 
 
 def _preamble_after(

@@ -68,8 +68,7 @@ from context_windows.compaction.fitting import Fitting, fit
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_windows.errors import Unprocessable
 from context_windows.messages.rewrites import Rewrite
-from context_windows.models.catalog import model_named
-from context_windows.models.names import plain_name
+from context_windows.models.catalog import model_profile
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 from context_windows.window.synthetic_items import MarkerItem
@@ -422,7 +421,7 @@ def may_exceed(view: WindowView, model: str | None) -> bool:
     its own model, and for one of unknown size."""
     if not model or _is_own(view.meta.config, model):
         return False
-    budget = model_named(model).budget_tokens
+    budget = model_profile(model).budget_tokens
     tokens = view.window.tokens + max(0, extra_tokens(view.meta))
     return 0 < budget < max(GROWTH_MAX * tokens, view.window.size_bytes)
 
@@ -474,8 +473,8 @@ async def fitted_to_model(
 def _is_own(config: Config, model: str) -> bool:
     if model in (config.alias, config.model):
         return True
-    is_same = plain_name(model) == plain_name(config.model)
-    return is_same and model_named(model).budget_tokens == model_named(config.model).budget_tokens
+    asked, own = model_profile(model), model_profile(config.model)
+    return asked.name == own.name and asked.budget_tokens == own.budget_tokens
 
 
 async def _recounted(

@@ -9,7 +9,7 @@ one that passes a tool's `outputSchema`.
 from collections.abc import Iterable
 from typing import Any
 
-from context_windows.formats.acceptance import BETWEEN, ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
@@ -57,7 +57,7 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     return {"role": message["role"], "parts": message["parts"]}
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `validateUIMessages` and `convertToModelMessages`."""
     for turn in arranged.turns:
         turn.pieces = turn.pieces or turn.calls
@@ -89,7 +89,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
         origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
     seam = arranged.seam
     _number_ids(messages, origins, seam, omitted)
-    if rules.system == BETWEEN:
+    if rules.system_messages == "before_answer":
         pairs = zip(origins, messages, strict=True)
         systems = [origin for origin, message in pairs if message["role"] == SYSTEM]
         messages = system_before_user(messages, systems, seam, omitted)
@@ -184,7 +184,7 @@ def _own(
     message: Message,
     speaker: str,
     pieces: dict[int, Piece],
-    rules: ModelRules,
+    rules: Rules,
     omitted: Omissions,
 ) -> list[dict[str, Any]]:
     """The message with the parts that the model can take. Files in the outputs of a step follow it
@@ -284,7 +284,7 @@ def _own_message(message: Message, role: str, parts: list[Part]) -> dict[str, An
     return {**made, "metadata": message["metadata"]} if message["metadata"] else made
 
 
-def _own_part(piece: Piece, rules: ModelRules) -> Part | str:
+def _own_part(piece: Piece, rules: Rules) -> Part | str:
     """A part as the model can take it, or why it cannot."""
     part = piece.part
     if piece.kind == CALL:
@@ -292,7 +292,7 @@ def _own_part(piece: Piece, rules: ModelRules) -> Part | str:
         if isinstance(made, str):
             return made
         made = _with_name(made, piece.name)
-        if rules.is_openai or "input" not in made:
+        if rules.openai_features or "input" not in made:
             return made
         return {**made, "input": input_object(made["input"])}
     if piece.kind == TEXT and part["type"] != "text":

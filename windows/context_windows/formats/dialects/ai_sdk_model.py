@@ -6,7 +6,7 @@ Shapes: ai 7.1.5 (`prompt/content-part.ts`, `messages/validate-model-messages.ts
 from itertools import groupby
 from typing import Any
 
-from context_windows.formats.acceptance import BETWEEN, ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.dialects.ai_sdk import provider_metadata
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
@@ -39,7 +39,7 @@ detect_style = anthropic.detect_style
 build_message = anthropic.build_message
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
     seam = arranged.seam
     written: list[tuple[str, list[Piece], list[Part]]] = []
@@ -63,7 +63,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
         if turn.speaker == ASSISTANT:
             written += _answers(turn, rules, omitted)
     messages = [_message(*each, omitted) for each in written]
-    if rules.system == BETWEEN:
+    if rules.system_messages == "before_answer":
         systems = [pieces[0].message for role, pieces, _ in written if role == SYSTEM]
         messages = system_before_user(messages, systems, seam, omitted)
     if messages:
@@ -71,7 +71,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     return {"messages": messages}
 
 
-def _joins(turn: Turn, rules: ModelRules) -> bool:
+def _joins(turn: Turn, rules: Rules) -> bool:
     """Whether a model's turn joins its last message: Gemini refuses a call behind one."""
     return not rules.is_history and (bool(turn.calls) or turn.pieces[0].original is None)
 
@@ -156,7 +156,7 @@ def _is_whole(call: Piece) -> bool:
 
 
 def _answers(
-    turn: Turn, rules: ModelRules, omitted: Omissions
+    turn: Turn, rules: Rules, omitted: Omissions
 ) -> list[tuple[str, list[Piece], list[Part]]]:
     """The tool messages behind a model's turn, and the media that they cannot hold."""
     hosted = {
@@ -165,7 +165,7 @@ def _answers(
         if call.part.get("providerExecuted") is True and _is_whole(call)
     }
     results = [result for call in turn.calls for result in call.results]
-    if results and all(result.original is not None for result in results) and rules.named_calls:
+    if results and all(result.original is not None for result in results) and rules.ids_in_calls:
         results = turn.results
     results = [result for result in results if id(result) not in hosted]
     messages: list[tuple[str, list[Piece], list[Part]]] = []

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.acceptance import ANYWHERE, CACHE_MARKS_MAX, ModelRules
+from context_windows.formats.acceptance import CACHE_MARKS_MAX, Rules
 from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.turns import (
     ASSISTANT,
@@ -92,7 +92,7 @@ class _Before(NamedTuple):
     """See `_half_runs`. `Seam.names` has the ids of all runs."""
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
     none."""
     seam = arranged.seam
@@ -104,7 +104,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     for turn in arranged.turns:
         speaker = turn.speaker
         blocks = _blocks(turn.pieces, speaker, omitted, halves)
-        if speaker == SYSTEM and not (written or seam.role) and rules.system != ANYWHERE:
+        if speaker == SYSTEM and not (written or seam.role) and rules.system_messages != "anywhere":
             system += blocks
             continue
         if not blocks and speaker == USER:
@@ -133,7 +133,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     return {"system": system or "", "messages": messages}
 
 
-def _joins(last: list[Piece], turn: Turn, rules: ModelRules) -> bool:
+def _joins(last: list[Piece], turn: Turn, rules: Rules) -> bool:
     """Whether a turn belongs to the last message, which has the same role."""
     before, first = last[-1], turn.pieces[0]
     is_apart = _is_apart(before, turn.speaker) or _is_apart(first, turn.speaker)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX, ModelRules
+from context_windows.formats.acceptance import CACHE_MARKS_MAX, Rules
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
@@ -59,12 +59,8 @@ _MIMES = {
 }
 """By the kind of block and its `format`."""
 
-_OWN_FEATURES = ("claude", "nova")
-"""Models with cache points and with a result's `status`."""
-_RESULTS_ALONE = ("llama", "mistral", "mixtral", "pixtral", "ministral", "magistral", "command")
-"""Models that refuse a message with results and other blocks."""
-_NO_REASONING = ("claude", "deepseek-r1", "llama", "mistral", "mixtral", "pixtral", "command")
-"""Models that refuse reasoning without a signature."""
+_WITH_OWN_FEATURES = ("anthropic", "amazon")
+"""The providers whose models take cache points, and a `status` in a tool's result."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -252,7 +248,7 @@ def _file_block(media: Media, rest: Part) -> Part:
     return {"document": {**made, "name": media.name, **rest}}
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `converse` and `converse_stream`."""
     writer = _Writer(arranged, rules, omitted)
     for turn in arranged.turns:
@@ -264,13 +260,13 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
 class _Writer:
     """Writes turn after turn. In a request, user and assistant take turns."""
 
-    def __init__(self, arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> None:
+    def __init__(self, arranged: Arrangement, rules: Rules, omitted: Omissions) -> None:
         self.system: list[Part] = []
         self.messages: list[dict[str, Any]] = []
         self._rules = rules
         self._omitted = omitted
-        self._has_own_features = rules.is_history or not rules.model or self._is(_OWN_FEATURES)
-        self._is_unknown = rules.media is None  # such as the ARN of an inference profile
+        self._has_own_features = not rules.model.name or rules.model.provider in _WITH_OWN_FEATURES
+        self._is_unknown = rules.model.media is None  # such as the ARN of an inference profile
         self._last: list[Piece] = []
         """The last piece of the last message, if there is one."""
         self._names: Counter[str] = Counter()
@@ -282,9 +278,6 @@ class _Writer:
         self._seam.names = self._seam.names.plus(self._names.elements())
         if self.messages:
             self._seam.role = self.messages[-1]["role"]
-
-    def _is(self, families: tuple[str, ...]) -> bool:
-        return self._rules.model.startswith(families)
 
     def write(self, turn: Turn) -> None:
         speaker = turn.speaker
@@ -358,7 +351,7 @@ class _Writer:
         content: list[Part] = []
         if last and last["role"] == speaker:
             content = last["content"]
-            if not (says_more and self._is(_RESULTS_ALONE) and "toolResult" in content[0]):
+            if not (says_more and self._rules.results_alone and "toolResult" in content[0]):
                 return content
             self.messages.append({"role": ASSISTANT, "content": [{"text": RECEIVED_TEXT}]})
             content = []
@@ -424,12 +417,13 @@ class _Writer:
         """Converse does not say which model answered, so the kind of reasoning has to."""
         signature, model = piece.signature, self._rules.model
         if signature is None:
-            is_taken = _is_own(piece) and not piece.is_refused and not self._is(_NO_REASONING)
+            is_taken = _is_own(piece) and not piece.is_refused and self._rules.unsigned_reasoning
             if self._rules.is_history or is_taken:
                 return {"reasoningContent": {"reasoningText": {"text": piece.text}}}
             return "reasoning without a signature for this model"
         is_writer = _is_own(piece) and "model" in piece.message["metadata"]
-        is_claude = not model or self._is(("claude",)) or (_is_own(piece) and self._is_unknown)
+        may_be_claude = not model.name or (_is_own(piece) and self._is_unknown)
+        is_claude = may_be_claude or model.provider == "anthropic"
         if signature.provider != "anthropic" or not (is_claude or is_writer):
             return "reasoning with the signature of another model"
         if signature.is_redacted:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from context_windows.formats.acceptance import ANYWHERE, ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
@@ -215,7 +215,7 @@ def _in_snake(value: Any) -> Any:
     }
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
     config). `system_instruction` is None if there is none."""
     system: list[Part] = []
@@ -223,7 +223,7 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     before = _outline(*seam.of_dialect) if seam.of_dialect else None
     contents = [before] if before else []
     for turn in arranged.turns:
-        if turn.speaker == SYSTEM and rules.system != ANYWHERE:
+        if turn.speaker == SYSTEM and rules.system_messages != "anywhere":
             if before:
                 raise CrossesSeam
             for piece in turn.pieces:
@@ -262,7 +262,7 @@ def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
     return {"role": content.role, "parts": content.parts, **members}
 
 
-def _say(contents: list[_Content], said: _Content, rules: ModelRules) -> None:
+def _say(contents: list[_Content], said: _Content, rules: Rules) -> None:
     """Add parts; in a request, those of one speaker are one content. Responses stay alone in
     theirs. What came in this format stays as it came, but a call must follow a user's content."""
     last = contents[-1] if contents and not rules.is_history else None
@@ -284,11 +284,11 @@ def _say(contents: list[_Content], said: _Content, rules: ModelRules) -> None:
         contents.append(said)
 
 
-def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_Content]) -> None:
+def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Content]) -> None:
     parts = _parts(turn.pieces, rules, omitted)
     calls = turn.calls
     sent = [part for part in parts if _member(part, "functionCall")]
-    if sent and rules.signed_calls and not _member(sent[0], "thoughtSignature"):
+    if sent and rules.calls_need_signature and not _member(sent[0], "thoughtSignature"):
         sent[0]["thoughtSignature"] = SKIPPED_SIGNATURE
         omitted.add_message(
             calls[0].message, "placeholder_added", "a stand-in signature added", calls[0].position
@@ -300,7 +300,7 @@ def _answer(turn: Turn, rules: ModelRules, omitted: Omissions, contents: list[_C
     responses = _Content(USER, [], [])
     behind: list[Part] = []
     for call, part in zip_longest(calls, sent):
-        has_id = "id" in _member(part, "functionCall") if part else rules.named_calls
+        has_id = "id" in _member(part, "functionCall") if part else rules.ids_in_calls
         for result in call.results:
             response, media = _response(result, has_id, rules, omitted)
             responses.pieces.append(result)
@@ -320,7 +320,7 @@ def _member(part: Part, name: str) -> Any:
     return part.get(name) or part.get(_SNAKE[name])
 
 
-def _parts(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> list[Part]:
+def _parts(pieces: list[Piece], rules: Rules, omitted: Omissions) -> list[Part]:
     parts = []
     for piece in pieces:
         if piece.original and (part := _own_part(piece, rules, omitted)) is not None:
@@ -343,7 +343,7 @@ def _original_part(piece: Piece) -> Part | None:
     return without_nulls(parts[piece.position]) if piece.position < len(parts) else None
 
 
-def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | None:
+def _own_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
     """A part as it came, without what only its writer takes if that is another model."""
     part = _original_part(piece) if omitted.is_as_it_came(piece) else None
     if part is None or (piece.kind == REASONING and (piece.is_refused or piece.by_other_model)):
@@ -352,7 +352,7 @@ def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | Non
         part = {name: part[name] for name in part if _CAMEL.get(name, name) != "thoughtSignature"}
     if piece.kind == CALL and "id" in (call := _member(part, "functionCall")):
         call["id"] = piece.call_id
-        if piece.by_other_model and not rules.named_calls:
+        if piece.by_other_model and not rules.ids_in_calls:
             del call["id"]
             piece.call_id = piece.name
             omitted.add_message(piece.message, "field_dropped", "call id left out", piece.position)
@@ -361,7 +361,7 @@ def _own_part(piece: Piece, rules: ModelRules, omitted: Omissions) -> Part | Non
     return part
 
 
-def _sent(piece: Piece, rules: ModelRules) -> Part | None:
+def _sent(piece: Piece, rules: Rules) -> Part | None:
     if piece.kind == TEXT:
         return {"text": piece.text}
     if piece.kind == REASONING:
@@ -369,7 +369,7 @@ def _sent(piece: Piece, rules: ModelRules) -> Part | None:
         return {"text": piece.text, "thought": True} if is_google or rules.is_history else None
     if piece.kind == CALL:
         call = {"name": piece.name, "args": input_object(piece.value)}
-        if rules.named_calls:
+        if rules.ids_in_calls:
             return {"functionCall": {"id": piece.call_id, **call}}
         piece.call_id = piece.name  # so a call that waits is known by its name
         return {"functionCall": call}
@@ -389,14 +389,14 @@ def _media(media: Media) -> Part | None:
 
 
 def _response(
-    result: Piece, has_id: bool, rules: ModelRules, omitted: Omissions
+    result: Piece, has_id: bool, rules: Rules, omitted: Omissions
 ) -> tuple[Part, list[Part]]:
     """A function's response, which is an object, and the media that has to follow it. It has an id
     if its call has one."""
     own = _original_part(result)
     if own is not None and omitted.is_as_it_came(result):
         answer = _member(own, "functionResponse")
-        has_files = bool(answer.get("parts")) and not rules.named_calls  # since Gemini 3
+        has_files = bool(answer.get("parts")) and not rules.ids_in_calls  # since Gemini 3
         if isinstance(answer.get("response"), dict) and not has_files:
             if has_id and "id" in answer:
                 answer["id"] = result.call_id

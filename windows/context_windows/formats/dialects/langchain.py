@@ -6,7 +6,7 @@ calls stand in `tool_calls` and often in the content again.
 
 from typing import Any
 
-from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import thinking_block
 from context_windows.formats.dialects.responses import reasoning_item
 from context_windows.formats.omissions import Omissions
@@ -163,14 +163,14 @@ def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
     return made
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `messages_from_dict`."""
     messages: list[dict[str, Any]] = []
     for turn in arranged.turns:
         if turn.pieces and (data := _own_data(turn, omitted) or _data(turn, omitted)):
             messages.append({"type": data["type"], "data": data})
         results = [result for call in turn.calls for result in call.results]
-        if rules.named_calls and all(result.original is not None for result in results):
+        if rules.ids_in_calls and all(result.original is not None for result in results):
             results = turn.results
         messages += [_result(result, omitted) for result in results]
     return {"messages": messages}

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_windows.formats.acceptance import MISTRAL_MODELS, ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
 from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
 from context_windows.formats.turns import (
@@ -252,7 +252,7 @@ _CALL_MEMBERS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
 # Windows: what the provider takes.
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `chat.completions.create`."""
     messages: list[dict[str, Any]] = []
     for turn in arranged.turns:
@@ -265,11 +265,11 @@ def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> 
     return {"messages": messages}
 
 
-def _said(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+def _said(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
     """A user's or a system message, None if nothing of it can be sent."""
     role, pieces = turn.speaker, turn.pieces
     if role == SYSTEM and turn.message["role"] == "developer":
-        if rules.is_openai:
+        if rules.openai_features:
             role = "developer"
         else:
             omitted.add_message(turn.message, "role_changed", "sent as a system message")
@@ -283,19 +283,19 @@ def _said(turn: Turn, rules: ModelRules, omitted: Omissions) -> dict[str, Any] |
     return {"role": role, "content": content, **members} if content else None
 
 
-def _stays_a_list(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions) -> bool:
+def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> bool:
     """Whether the pieces came as a list of content, and go back so. Some chat templates print
     nothing of a list of plain texts."""
     content = (sole_original(pieces) or {}).get("content")
     if not isinstance(content, list):
         return False
-    if rules.alternates and content and all(part.keys() == {"type", "text"} for part in content):
+    if rules.chat_template and content and all(part.keys() == {"type", "text"} for part in content):
         omitted.add_message(pieces[0].message, "converted", "a list of text sent as a string")
         return False
     return True
 
 
-def _own_members(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def _own_members(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """The members of the pieces' originals beside role, content, reasoning and calls."""
     members: dict[str, Any] = {}
     for piece in pieces:
@@ -312,7 +312,7 @@ def _own_members(pieces: Sequence[Piece], rules: ModelRules, omitted: Omissions)
                 omitted.add_message(
                     piece.message, "field_dropped", f"fields of answers only: {', '.join(lost)}"
                 )
-        if "name" in members and piece.kind != RESULT and rules.model.startswith(MISTRAL_MODELS):
+        if "name" in members and piece.kind != RESULT and not rules.speaker_names:
             del members["name"]
             omitted.add_message(
                 piece.message, "field_dropped", "the model takes no name of a speaker"
@@ -331,15 +331,15 @@ def _has_value(value: Any) -> bool:
     return any(value.values()) if isinstance(value, dict) else bool(value)
 
 
-def _sent(piece: Piece, role: str, rules: ModelRules, omitted: Omissions) -> Part | None:
-    is_refused = piece.media and piece.part["type"] == "file" and not rules.files
+def _sent(piece: Piece, role: str, rules: Rules, omitted: Omissions) -> Part | None:
+    is_refused = piece.media and piece.part["type"] == "file" and not rules.file_parts
     if isinstance(piece.part.get("input_audio"), str) and not _may_be_mistral(rules):
         omitted.add(piece, "converted", "sound in Mistral's shape sent in OpenAI's")
     if omitted.is_as_it_came(piece) and not is_refused:
         return _own_part(piece.part)
     if piece.kind in (TEXT, REASONING):
         return {"type": "text", "text": piece.text}
-    if role == USER and piece.media and piece.media.kind == "file" and not rules.files:
+    if role == USER and piece.media and piece.media.kind == "file" and not rules.file_parts:
         named = {"document_name": piece.media.name} if piece.media.name else {}
         return {"type": "document_url", "document_url": piece.media.data_url, **named}
     made = _media_part(piece) if role == USER else None
@@ -375,7 +375,7 @@ def _media_part(piece: Piece) -> Part | None:
     return {"type": "file", "file": {"filename": media.name or "file", "file_data": media.data_url}}
 
 
-def _assistant(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
+def _assistant(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
     """The model's messages, the results of its calls, and what results cannot hold."""
     messages = []
     for pieces in _by_message(turn.pieces):
@@ -402,7 +402,7 @@ def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
     return groups
 
 
-def _answer(pieces: list[Piece], rules: ModelRules, omitted: Omissions) -> dict[str, Any] | None:
+def _answer(pieces: list[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
     """One message of the model, None if nothing of it can be sent."""
     omitted.add_joined(pieces)
     original = sole_original(pieces)
@@ -456,12 +456,13 @@ def foreign_members(answer: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in request_members(answer, *known).items() if value}
 
 
-def _may_be_mistral(rules: ModelRules) -> bool:
-    return not rules.model or rules.may_be_hosted or rules.model.startswith(MISTRAL_MODELS)
+def _may_be_mistral(rules: Rules) -> bool:
+    model = rules.model
+    return not model.name or model.is_unidentified or model.provider == "mistral"
 
 
 def _reasoning_members(
-    pieces: list[Piece], reasoning: list[Piece], rules: ModelRules, omitted: Omissions
+    pieces: list[Piece], reasoning: list[Piece], rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
     """The reasoning of a message: under the names that it came with if the model is its writer,
     else as the model takes that of others."""
@@ -470,11 +471,11 @@ def _reasoning_members(
     for name in _REASONING_FIELDS:
         if original.get(name) is not None:
             own[name] = original[name]
-    if not (own or reasoning or rules.reasoned_calls):
+    if not (own or reasoning or rules.calls_need_reasoning):
         return {}
     if details := original.get("reasoning_details"):
         own["reasoning_details"] = _details(details, pieces[0], omitted)
-    never_writes = rules.model.startswith(_WITHOUT_REASONING) and not rules.reasoning_field
+    never_writes = not (rules.writes_reasoning or rules.reasoning_field)
     is_writer = details or "model" in pieces[0].message["metadata"] or not never_writes
     is_whole = bool(reasoning) == any(own.values()) and not any(map(omitted.has, reasoning))
     is_read = rules.reasoning_field != "reasoning" or "reasoning" in own  # Ollama reads no other.
@@ -490,17 +491,13 @@ def _reasoning_members(
             omitted.add(piece, "converted", f"reasoning sent as {rules.reasoning_field}")
     if not rules.reasoning_field:
         return {}
-    if not text and rules.reasoned_calls and any(piece.kind == CALL for piece in pieces):
+    if not text and rules.calls_need_reasoning and any(piece.kind == CALL for piece in pieces):
         # A call without it is refused (DeepSeek, Kimi), also if another model made the call.
         omitted.add_message(
             pieces[-1].message, "placeholder_added", f"a blank {rules.reasoning_field} added"
         )
         text = " "
     return {rules.reasoning_field: text} if text else {}
-
-
-_WITHOUT_REASONING = ("gpt", "chatgpt", "o1", "o3", "o4", "mistral", "magistral", "ministral")
-"""Models whose makers' APIs neither give nor take these members."""
 
 
 def _details(details: Any, piece: Piece, omitted: Omissions) -> Any:
@@ -525,15 +522,15 @@ def _whole(name: str, value: Any) -> Any:
     return _once(value) if is_name and len(_once(value)) > 2 else value  # The id `11` is no `1`.
 
 
-def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def _call_sent(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     is_custom = call.part.get("custom") is True
     if (
         omitted.is_as_it_came(call)
-        and (rules.is_openai or not is_custom)
+        and (rules.openai_features or not is_custom)
         and (own := _own_call(call))
     ):
         # It is from the stream. Some other providers also have it in their requests.
-        if own.pop("index", None) is not None and not rules.is_openai:
+        if own.pop("index", None) is not None and not rules.openai_features:
             omitted.add_message(call.message, "field_dropped", "the index of calls left out")
         function = own.get("function")
         if isinstance(function, dict) and not isinstance(function.get("arguments"), str):
@@ -542,7 +539,7 @@ def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, 
             )
             own["function"] = {**function, "arguments": arguments_text(call.value)}
         return own
-    if rules.is_openai and rules.custom_calls and is_custom and isinstance(call.value, str):
+    if rules.openai_features and rules.custom_calls and is_custom and isinstance(call.value, str):
         target = {"name": call.name, "input": call.value}
         return {"id": call.call_id, "type": "custom", "custom": target}
     if is_custom:
@@ -553,18 +550,18 @@ def _call_sent(call: Piece, rules: ModelRules, omitted: Omissions) -> dict[str, 
 
 
 def _signature_member(
-    call: Piece, is_first: bool, rules: ModelRules, omitted: Omissions
+    call: Piece, is_first: bool, rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
     """Gemini's signature for a call that does not have it in a place of this format."""
     original = call.original or {}
     if original and (original.get("reasoning_details") or call.part.keys() - _CALL_MEMBERS):
         return {}
     value = call.signature.value if call.signature and call.signature.provider == "google" else ""
-    if value and not rules.model.startswith("gemini"):
+    if value and rules.model.provider != "google":
         if not rules.is_history:
             omitted.add_message(call.message, "field_dropped", SIGNATURE_LOST, call.position)
         return {}
-    if not value and is_first and rules.signed_calls:
+    if not value and is_first and rules.calls_need_signature:
         omitted.add_message(
             call.message, "placeholder_added", "a stand-in signature added", call.position
         )
@@ -588,12 +585,12 @@ def _own_call(call: Piece) -> dict[str, Any] | None:
     return own
 
 
-def _results(turn: Turn, rules: ModelRules, omitted: Omissions) -> list[dict[str, Any]]:
+def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
     calls = turn.calls
     results = [result for call in calls for result in call.results]
     if any(map(is_not, results, turn.results)):
         # Chat templates print results without ids, so there the order pairs them with the calls.
-        if rules.is_openai and all(result.original is not None for result in results):
+        if rules.openai_features and all(result.original is not None for result in results):
             results = turn.results
         else:
             for result in results:

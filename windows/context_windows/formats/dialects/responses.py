@@ -8,7 +8,7 @@ whatever the tool is; the others are kept as they are.
 from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 
-from context_windows.formats.acceptance import ModelRules
+from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.openai import arguments_style, arguments_text, arguments_value
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.turns import (
@@ -207,7 +207,7 @@ def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
     return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **payload}
 
 
-def build_body(arranged: Arrangement, rules: ModelRules, omitted: Omissions) -> dict[str, Any]:
+def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"input": […]}`, for `responses.create`."""
     items: list[dict[str, Any]] = []
     answers = _Answers(arranged, omitted)

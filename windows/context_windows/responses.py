@@ -1,0 +1,57 @@
+"""Public helpers for a proxy that serves OpenAI's Responses API through Chat Completions.
+
+`fit(items, format="openai")` turns Responses items into chat messages. These functions cover the
+rest, so that the proxy reads items, names tools and carries signatures exactly as `fit` does.
+"""
+
+from typing import Any
+
+from context_windows import formats
+from context_windows.errors import InvalidRequest
+from context_windows.formats.acceptance import qualified_name
+from context_windows.formats.dialects.openai import arguments_value, foreign_members
+from context_windows.formats.dialects.responses import parse_message
+from context_windows.formats.message_fields import format_fields
+from context_windows.messages.envelopes import PREFIX, Envelope
+
+__all__ = [
+    "Envelope",
+    "arguments_value",
+    "checked_item",
+    "foreign_members",
+    "has_envelope",
+    "is_known_item",
+    "qualified_name",
+]
+
+_FORMAT = "openai-responses"
+_MESSAGE_FIELDS = format_fields({"type": "message"}, _FORMAT) - {"name"} | {"id", "role"}
+_ITEM_FIELDS = format_fields({"type": "reasoning"}, _FORMAT) | {"id", "role"}
+
+
+def checked_item(item: dict[str, Any]) -> dict[str, Any]:
+    """A copy of an item with only the fields that the Responses API has. The item needs a `type`.
+
+    This removes null fields, and the library's own fields such as `pinned`, which a proxy's callers
+    must not set. Raises `InvalidRequest`, whose `details["field"]` is a path inside the item.
+    """
+    fields = _MESSAGE_FIELDS if item["type"] == "message" else _ITEM_FIELDS
+    kept = {name: value for name, value in item.items() if name in fields and value is not None}
+    try:
+        parse_message(kept)
+    except formats.FormatError as error:
+        raise InvalidRequest(str(error), field=error.field or "type") from None
+    return kept
+
+
+def is_known_item(item: dict[str, Any]) -> bool:
+    """Whether `fit` would recognise this object as an item of the Responses API."""
+    try:
+        return formats.recognise(item) == _FORMAT
+    except formats.FormatError:
+        return False
+
+
+def has_envelope(item: dict[str, Any]) -> bool:
+    """Whether a reasoning item carries a packed `Envelope` as its `encrypted_content`."""
+    return str(item.get("encrypted_content", "")).startswith(PREFIX)
