@@ -16,13 +16,12 @@ import base64
 import gzip
 import hashlib
 import json
+import lzma
 import sys
 import tarfile
 import zipfile
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-
-import zstandard
 
 from context_windows.tokens import vocabularies
 
@@ -177,8 +176,8 @@ def main() -> int:
                 continue
             name, ranks = found
             packed = pack(ranks)
-            compressed = zstandard.ZstdCompressor(level=22, write_checksum=True).compress(packed)
-            (RANKS / f"{name}.zst").write_bytes(compressed)
+            compressed = lzma.compress(packed)
+            (RANKS / f"{name}.xz").write_bytes(compressed)
             missing.discard(name)
             digest = hashlib.sha256(packed).hexdigest()
             is_known = digest == vocabularies.VOCABULARIES[name].packed_sha256

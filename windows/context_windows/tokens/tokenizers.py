@@ -6,13 +6,13 @@ from any thread. The SHA-256 of the ranks is checked at each load.
 """
 
 import hashlib
+import lzma
 import threading
 from collections.abc import Callable
 from importlib import resources
 from typing import Final, NamedTuple, NoReturn
 
 import tiktoken
-import zstandard
 
 from context_windows.tokens.vocabularies import ESTIMATES, VOCABULARIES
 
@@ -116,10 +116,8 @@ def packed_ranks(name: str) -> bytes:
     """The packed ranks of one of `VOCABULARIES`. Raises UnknownTokenizer, and ValueError if they
     are damaged."""
     vocabulary = VOCABULARIES.get(name) or _unknown(name)
-    file = resources.files("context_windows.tokens") / "ranks" / f"{name}.zst"
-    packed = zstandard.ZstdDecompressor().decompress(
-        file.read_bytes(), max_output_size=PACKED_BYTES_MAX
-    )
+    file = resources.files("context_windows.tokens") / "ranks" / f"{name}.xz"
+    packed = lzma.LZMADecompressor().decompress(file.read_bytes(), max_length=PACKED_BYTES_MAX)
     if hashlib.sha256(packed).hexdigest() != vocabulary.packed_sha256:
         raise ValueError(
             f"the ranks of {name} in this installation are damaged; install the package again"
