@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from context_node.state.messages.histories import write_history
 from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
@@ -65,7 +66,7 @@ def _converted(messages: Sequence[Message], format: str) -> list[Message]:
         {"seq": seq, "role": each.role, "parts": each.parts, "metadata": {}, "source": each.source}
         for seq, each in enumerate(incoming, 1)
     ]
-    return formats.write_history(stored, format)
+    return write_history(stored, format)
 
 
 def _said(message: Message, format: str) -> Said:

@@ -1,21 +1,26 @@
 """Loads vocabularies off the event loop, in a form so small that a node keeps all of them.
 
     await load(tokenizer)
-    cost = tokens.count_text(tokenizer, text)
+    cost = tokens.count_text(tokenizer, text)    # in a thread, if `needs_thread` says so
 
 OpenAI's encodings are counted by tiktoken, which defines them. The others get a `TokenTable`.
 Importing this module makes the library use these counters in the whole process.
 """
 
+import codecs
 import ctypes
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from context_node._native import TokenTable, WordCounter
 from context_node.admission.scheduler import in_thread
+from context_windows.messages.media import DATA_FIELDS
+from context_windows.messages.outputs import may_hold_media
 from context_windows.tokens import tokenizers
+from context_windows.tokens.counting import THREAD_CHARS_MIN
+from context_windows.tokens.tokenizers import token_counter
 from context_windows.tokens.vocabularies import VOCABULARIES
 
 OPENAI_ENCODINGS: Final = ("o200k_base", "cl100k_base")
@@ -23,6 +28,10 @@ OPENAI_ENCODINGS: Final = ("o200k_base", "cl100k_base")
 WORDS_MAX: Final = 56 * 1024
 """Maximum number of words in a table, 2 MiB. English needs some thousands. A full table, for
 instance after random text, is emptied and fills again with the words in use."""
+
+FILE_TOKENIZER: Final = "o200k_base"
+SAMPLES, SAMPLE_BYTES = 16, 4096
+"""The tokens of a long file of text are estimated from these samples, by that tokenizer."""
 
 _POSSESSIVE = re.compile(r"([+?*]|\d})\+")
 
@@ -91,6 +100,46 @@ def word_counter(count_tokens: Callable[[str], int]) -> Callable[[str], int]:
     size; a text of unknown words costs little more than counting it twice.
     """
     return WordCounter(count_tokens, WORDS_MAX).count
+
+
+def count_text_file(content: bytes) -> int:
+    """An estimate of the tokens of a file, on the safe side; 0 unless the content is UTF-8."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
+            decoder.decode(content[start : start + (1 << 16)])
+        decoder.decode(b"", final=True)
+    except UnicodeDecodeError:
+        return 0
+    starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
+    samples = [content[start : start + SAMPLE_BYTES] for start in starts]
+    count = token_counter(FILE_TOKENIZER)
+    tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
+    return round(1.1 * tokens * len(content) / sum(map(len, samples)))
+
+
+def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
+    """Whether counting these parts may block an event loop for too long: whether they have more
+    than `chars_max` characters, or may have a file to read. Stops at the limit."""
+    left = chars_max
+    pending: list[Any] = list(parts)
+    while pending:
+        value = pending.pop()
+        if isinstance(value, str):
+            left -= len(value)
+            if left >= 0 and may_hold_media(value):
+                return True
+        else:
+            left -= 8
+            if isinstance(value, Mapping):
+                if any(isinstance(value.get(name), str) for name in DATA_FIELDS):
+                    return True
+                pending.extend(value.values())
+            elif isinstance(value, (list, tuple)):
+                pending.extend(value)
+        if left < 0:
+            return True
+    return False
 
 
 def _release_free_memory() -> None:

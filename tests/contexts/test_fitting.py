@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from context_node.state.render import render_window, window_metadata
-from context_windows.compaction.fitting import Fitting
+from context_node.state.window.fitting import Fitting
 from context_windows.compaction.plan import Plan, Strategy
 from context_windows.window.window import Window
 from support.contexts.random_commands import Step, logs, perform

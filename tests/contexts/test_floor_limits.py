@@ -9,8 +9,8 @@ from context_node.state.api.results import Appended, CommandResult, ErrorResult
 from context_node.state.apply.checks import WAITING_CALLS_MAX
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import AppendMessages, Defaults, Rules
+from context_node.state.window.fitting import STUCK_MAX, fit
 from context_windows.compaction import plan as compaction
-from context_windows.compaction.fitting import STUCK_MAX, fit
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import prepare_message

@@ -29,7 +29,7 @@ from context_node.state.shard.commands import (
     Purge,
     Tombstone,
 )
-from context_windows.compaction.limits import Limits
+from context_node.state.window.limits import Limits
 from context_windows.messages.parts import PartInfo
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.synthetic_items import MarkerItem, SummaryItem

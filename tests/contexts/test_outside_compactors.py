@@ -5,9 +5,9 @@ from hypothesis import HealthCheck, example, given, settings
 
 from context_node.state.api.results import Begun, CommandResult, Done, ErrorResult, Rewritten
 from context_node.state.shard.commands import BeginRun, FailRun
+from context_node.state.shard.compactor_runs import GIVE_UP_FAILURES, HOUR_MS, LATE, Run
 from context_node.state.shard.context import Context
-from context_windows.compaction.compactors import GIVE_UP_FAILURES, HOUR_MS, LATE, Run
-from context_windows.compaction.selection import Choice, choose_range
+from context_node.state.window.selection import Choice, choose_range
 from context_windows.compaction.strategies import parse_strategy
 from context_windows.errors import InvalidPolicy
 from context_windows.window.synthetic_items import ListItem

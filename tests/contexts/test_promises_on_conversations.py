@@ -12,7 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_windows.formats import FORMATS, write_history
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FORMATS
 from formats.conversations import conversations as generated
 from formats.replays.chat import Chat, prepare_messages
 from formats.replays.real import BUDGETS, POLICIES

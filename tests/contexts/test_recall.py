@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from context_node.state.api.results import Appended
 from context_node.state.api.searches import RecallResult
 from context_node.state.shard.commands import Defaults
-from context_windows.compaction.selection import items_in
+from context_node.state.window.selection import items_in
 from support.contexts.recalls import blocks, candidates
 from support.contexts.window_messages import assistant, call, user
 from support.contexts.window_rules import check_window

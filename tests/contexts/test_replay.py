@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from context_node.state.window.trials import Stopped, Trial
 from context_windows.compaction.compactors import Webhook
 from context_windows.compaction.plan import Plan, Strategy
-from context_windows.compaction.trials import Stopped, Trial
 from context_windows.window.synthetic_items import SummaryItem
 from support.contexts.window_messages import Message, assistant, user
 from support.disks.stored_shard import StoredShard

@@ -8,7 +8,7 @@ import pytest
 from context_windows.formats import write_window
 from context_windows.messages.rewrites import Rewrite
 from context_windows.models.catalog import model_profile
-from context_windows.models.names import plain_name
+from context_windows.models.names import read_name
 from support.formats.stored_messages import stored
 
 PROVIDERS = ("openai", "openai-responses", "anthropic", "gemini", "ai-sdk-model", "langchain")
@@ -268,7 +268,7 @@ def test_what_a_format_cannot_carry_is_named() -> None:
     ],
 )
 def test_a_model_is_known_whoever_serves_it(name: str, plain: str) -> None:
-    assert plain_name(name) == plain
+    assert read_name(name).plain == plain
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from context_windows.formats import FORMATS, FormatError, read, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FORMATS, FormatError, read, write_window
 from context_windows.messages.parts import check_part
 from formats.test_anthropic import MESSAGES as ANTHROPIC_MESSAGES
 from formats.test_history import MESSAGES

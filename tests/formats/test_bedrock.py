@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_windows.formats import FORMATS, FormatError, read, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FORMATS, FormatError, read, write_window
 from formats.conversations.dialects.common import PDF, PIXEL
 from formats.validators import problems
 from support.formats.stored_messages import stored

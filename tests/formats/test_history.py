@@ -10,15 +10,8 @@ from typing import Any
 
 import pytest
 
-from context_windows.formats import (
-    FORMATS,
-    FormatError,
-    read,
-    recognise,
-    trace_history,
-    write_history,
-    write_window,
-)
+from context_node.state.messages.histories import trace_history, write_history
+from context_windows.formats import FORMATS, FormatError, read, recognise, write_window
 from support.formats.stored_messages import stored
 
 MESSAGES: dict[str, list[Any]] = json.loads(

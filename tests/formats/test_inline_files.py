@@ -8,8 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from context_windows.messages.file_stubs import written
-from context_windows.messages.inline_files import MEDIA_CHARS_MIN, OTHER_CHARS_MIN, find_files
+from context_node.state.messages.inline_files import (
+    MEDIA_CHARS_MIN,
+    OTHER_CHARS_MIN,
+    find_files,
+    written,
+)
 
 PNG = b"\x89PNG"
 AROUND = st.lists(

@@ -9,7 +9,8 @@ from typing import Any
 import pypdf
 import pytest
 
-from context_windows.formats import FORMATS, ProviderWindow, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FORMATS, ProviderWindow, write_window
 from context_windows.messages.rewrites import Rewrite
 from context_windows.tokens.media import measure
 from formats.validators import Submission, validate_all

@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from context_windows.formats import FormatError, read, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FormatError, read, write_window
 from support.formats.stored_messages import stored
 
 CALL = {

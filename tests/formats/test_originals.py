@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_windows.formats import FormatError, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FormatError, write_window
 from contextstore.core.turns import answer_in
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.rendered_windows import window_as

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from context_windows.formats import FORMATS, write_history, write_window
+from context_node.state.messages.histories import write_history
+from context_windows.formats import FORMATS, write_window
 from formats.test_writer import Caller
 from formats.validators import Submission, validate_all
 from support.formats.stored_messages import stored

@@ -23,9 +23,9 @@ from context_node.service.appends import deltas
 from context_node.service.appends.deltas import Deltas
 from context_node.state.shard.commands import encode_command
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
+from context_node.state.window.stored_items import info_decoder
 from context_windows import tokens
 from context_windows.messages.cuts import all_cuts
-from context_windows.window.items import info_decoder
 from context_windows.window.window import Window
 from contextstore.core.deltas import Saved, apply_changes, find_delta
 from contextstore.core.following import Lines

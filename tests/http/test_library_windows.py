@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from context_node.state.messages.histories import write_history
 from context_windows import fit
-from context_windows.formats import FORMATS, write_history
+from context_windows.formats import FORMATS
 from formats.replays.talks import made_up
 from support.api.compared_windows import POLICIES, compared_windows
 from support.formats.datasets import SAMPLE, read_conversations

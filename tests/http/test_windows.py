@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from context_node.service.windows import past_windows, window_reads
-from context_windows.compaction.fitting import Fitting
+from context_node.state.window.fitting import Fitting
 from support.api.http_api import appended, text
 from support.nodes.in_process import node_api
 

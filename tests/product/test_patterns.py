@@ -35,7 +35,7 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
     "context_node.base.config.sources.checked": [{"row": SimpleNamespace(pattern=None)}],
     "context_node.http.openapi.document": [{"name": "ContextView"}],
     "context_node.state.search.snippets._matches": [{"term": "a.a.b"}],
-    "context_windows.messages.inline_files._line_patterns": [
+    "context_node.state.messages.inline_files._line_patterns": [
         {"chars": 76, "has_returns": True},
         {"chars": 64, "has_returns": False},
     ],

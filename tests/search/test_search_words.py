@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from context_node.state.messages.texts import message_text
 from context_node.state.search import ranking, snippets
 from context_node.state.search.snippets import SNIPPET_CHARS, snippet
 from context_node.state.search.words import QUERY_WORDS_MAX, query_words, stems
 from context_node.state.shard.branches import Branch
 from context_windows import formats
-from context_windows.messages.texts import message_text
 
 BASE64 = "iVBORw0KGgo" + "NOISE" * 60
 RESULT = json.dumps({"city": "x\nMünchen"})

@@ -7,10 +7,11 @@ import pytest
 import toon_format
 
 from context_node.service.preparation import _recount
+from context_node.state.messages.histories import write_history
 from context_node.state.shard.commands import PutConfig
 from context_windows import tokens
 from context_windows.compaction.explanations import Explanation
-from context_windows.formats import FORMATS, write_history
+from context_windows.formats import FORMATS
 from context_windows.messages.compression import Compression, compressed
 from context_windows.tokens import count_parts
 from formats.replays.chat import Chat, Policy, prepare_messages

@@ -14,7 +14,7 @@ import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.state.api.requests import Append, PolicyChoice, PutContext
-from context_windows.messages.dictionary import DICTIONARY
+from context_node.state.messages.dictionary import DICTIONARY
 from support.api.service_calls import message
 from support.nodes.in_process import life, run
 

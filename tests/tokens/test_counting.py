@@ -8,6 +8,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import context_node.vocabularies  # noqa: F401  Its counters are compared with tiktoken.
+from context_node.vocabularies import needs_thread
 from context_windows.tokens import (
     THREAD_CHARS_MIN,
     UnknownTokenizer,
@@ -16,7 +17,6 @@ from context_windows.tokens import (
     count_text,
     counting,
     distribute,
-    needs_thread,
 )
 from context_windows.tokens.counting import SLICE_CHARS_MAX
 from context_windows.tokens.tokenizers import encoding, token_counter

@@ -15,8 +15,8 @@ import click
 
 from context_node.cli.remote.client import context_path, with_client
 from context_node.cli.remote.options import json_option, limit_option, metadata_query, where_option
-from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN, waits_for_approval
-from context_windows.messages.texts import ALL_KINDS, Passage, passages
+from context_node.state.messages.texts import ALL_KINDS, Passage, passages, waits_for_approval
+from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN
 from contextstore import AsyncStore, ContextInfo, NotFound
 
 PAGE = 500

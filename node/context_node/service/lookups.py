@@ -24,6 +24,7 @@ from context_node.state.api.views import (
 )
 from context_node.state.apply.checks import check_seq
 from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.compactor_runs import HOUR_MS, Run
 from context_node.state.shard.context import (
     STATUSES,
     Config,
@@ -34,7 +35,6 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import Policy, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
-from context_windows.compaction.compactors import HOUR_MS, Run
 from context_windows.compaction.plan import Plan, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.models.catalog import model_profile

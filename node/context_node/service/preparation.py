@@ -32,6 +32,8 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import Config
 from context_node.state.shard.preamble_changes import PreambleChange
+from context_node.state.window.stored_items import info_decoder
+from context_node.vocabularies import needs_thread
 from context_windows import tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
@@ -57,7 +59,7 @@ from context_windows.preparation.costs import (
 )
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.items import Item, MessageItem, info_decoder, recounted
+from context_windows.window.items import Item, MessageItem, recounted
 from context_windows.window.lists import count_pair
 from context_windows.window.preambles import Preamble, Sizes
 from context_windows.window.synthetic_items import ListItem
@@ -136,7 +138,7 @@ class MessagePreparer:
             message = msgspec.json.decode(item.unedited_body())
             work = partial(_recount, item, message, tokenizer, model, keeps_given, deferred)
             await vocabularies.load(tokenizer)
-            if not tokens.needs_thread(message["parts"]):
+            if not needs_thread(message["parts"]):
                 recounts.append(work())
                 await next_slice()
             else:
@@ -258,7 +260,7 @@ def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHAR
         for part in message.parts:
             if part["type"] != "text" or type(text := part.get("text")) is not str:
                 parts = [part for message in messages for part in message.parts]
-                return tokens.needs_thread(parts, chars_max)
+                return needs_thread(parts, chars_max)
             characters += len(text)
     return characters > chars_max
 

@@ -15,6 +15,7 @@ Each layer imports only from itself and from those below it:
 - shard: `commands` defines the entries of the log, `shard_state` holds each `context`, and
   `changes` holds the rows that are not stored yet.
 - render: writes a window as JSON.
+- window, messages: operations on windows and on messages that the library does not need.
 - api: `requests`, `results`, `views` and `errors`, the interface for callers.
 
 The library `context_windows` decides what a window has.

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from itertools import product
 from typing import Any
 
+from context_node.state.messages.histories import write_history
 from context_windows.formats import FORMATS as DIALECTS
-from context_windows.formats import write_history
 from formats.replays.chat import Chat, Policy, prepare_messages, written
 from formats.replays.talks import Origin, Talk, is_asked
 from formats.replays.targets import MODELS

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from context_node.state.shard.commands import Candidates
-from context_windows.window.blocks import Quote, quote_line
+from context_node.state.window.recalled_blocks import Quote, quote_line
 from support.disks.stored_shard import StoredShard
 
 FRAME_TOKENS = 6

@@ -7,9 +7,9 @@ from typing import Any
 
 import zstandard
 
+from context_node.state.messages.dictionary import DICTIONARY
 from context_node.storage.databases.packing import pack, unpack
 from context_node.storage.databases.state_store import StateStore
-from context_windows.messages.dictionary import DICTIONARY
 
 FRAGMENT_BYTES = 16
 

@@ -28,11 +28,12 @@ from context_node.state.shard.audit import Actor, AuditEvent
 from context_node.state.shard.branches import BRANCHES_MAX
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.loads import PART_MESSAGES_BYTES_MAX, LoadPart, RowBatch
+from context_node.state.window.stored_items import info_encoder
 from context_node.storage.databases.packing import pack
 from context_windows.compaction.plan import WINDOW_BYTES_MAX
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.new_messages import NewMessage
-from context_windows.window.items import Info, info_encoder
+from context_windows.window.items import Info
 from context_windows.window.preambles import Preamble
 from support.media import b64
 

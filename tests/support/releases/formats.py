@@ -14,13 +14,13 @@ from msgspec import inspect
 from context_node.jobs.archive import schema as archive
 from context_node.jobs.backup import erasures
 from context_node.jobs.backup.format import Manifest, Policies
+from context_node.state.messages.dictionary import DICTIONARY
 from context_node.state.shard.cluster_state import ClusterState, NodeRecord
 from context_node.state.shard.commands import NEWEST
 from context_node.storage import migrations
 from context_node.storage.databases import tables
 from context_node.storage.log import records
 from context_node.storage.log.metadata import MemberIdentity
-from context_windows.messages.dictionary import DICTIONARY
 
 Formats = dict[str, Any]
 

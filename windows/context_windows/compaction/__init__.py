@@ -6,9 +6,7 @@
 - `plan` has the trigger, the target and eviction, `strategies` and `options` the settings, and
   `edits` what each of them does. `shortening` cuts messages that are too large. `kept_units`
   chooses the task and the results that stay.
-- `selection` chooses the range for a model or a webhook. `compactors` has their settings and their
-  runs. The server makes the calls.
-- `replay` makes the window of a whole history, and `trials` compares policies with it. `fitting`
-  gives a stored window another plan.
+- `compactors` has the settings of a model or a webhook that writes summaries. The server calls it.
+- `replay` makes the window of a whole history.
 - `explanations` says why a message left the window.
 """

@@ -44,7 +44,6 @@ from context_windows.window.notes import (
     note_weight,
     words_in,
 )
-from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_item
 from context_windows.window.units import Analysis
 
@@ -102,19 +101,6 @@ class ListRoom(NamedTuple):
 def without_lists(items: Sequence[Item]) -> list[Item]:
     """All other items."""
     return [item for item in items if type(item) is not ListItem]
-
-
-def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """The items without the entries of these messages."""
-    new = []
-    for item in items:
-        entries = item.entries if type(item) is ListItem else ()
-        kept = [each for each in entries if not gone[0] <= each.seq <= gone[1]]
-        if len(kept) == len(entries):
-            new.append(item)
-        elif any(each.is_shown for each in kept):
-            new.append(list_item(tuple(kept)))
-    return new
 
 
 def with_list(

@@ -4,10 +4,10 @@
     window = write_window(messages, "openai", model="gpt-5.2")
     client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
 
-`read` gives what the store keeps, `write_history` gives back what came in, and `write_window` what
-a provider accepts, in four steps: `intake` replaces what the model does not take, `messages.parts`
-reads the parts of all dialects into one shape, `arrangement` puts them into turns by the rules of
-`acceptance`, and `dialects` writes them. `begin` gives the same writer for a window that grows.
+`read` gives what the store keeps, and `write_window` what a provider accepts, in four steps:
+`intake` replaces what the model does not take, `messages.parts` reads the parts of all dialects
+into one shape, `arrangement` puts them into turns by the rules of `acceptance`, and `dialects`
+writes them. `begin` gives the same writer for a window that grows.
 
 Everything here is a function of its arguments: no I/O, clock or randomness.
 """
@@ -31,8 +31,6 @@ from context_windows.formats.writer import (
     Writer,
     Written,
     begin,
-    trace_history,
-    write_history,
     write_window,
 )
 from context_windows.messages.shapes import FormatError
@@ -53,9 +51,7 @@ __all__ = [
     "read",
     "recognise",
     "sent_beside",
-    "trace_history",
     "unknown_members",
     "with_metadata",
-    "write_history",
     "write_window",
 ]

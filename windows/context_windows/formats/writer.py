@@ -13,15 +13,11 @@ The caller's duties:
    were given so far. A writer from `begin` never returns None.
 
 A large window can be given in slices. After None, or if nothing was settled, double the slice.
-
-`write_history` and `trace_history` write the messages of a history in the format of an SDK, each
-with the seq that it comes from.
 """
 
 import dataclasses
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from copy import copy
-from itertools import groupby
 from typing import Any, NamedTuple
 
 import msgspec
@@ -41,7 +37,7 @@ from context_windows.formats.preamble import (
     unchanged_names,
     write_tools,
 )
-from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
+from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect
 from context_windows.formats.repairs import Repairs, without_top_union
 from context_windows.formats.turns import (
     SYSTEM,
@@ -51,14 +47,13 @@ from context_windows.formats.turns import (
     CrossesSeam,
     Room,
     Seam,
-    Turn,
     find_seams,
     first_held,
     limit_marks,
 )
-from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
+from context_windows.messages.parts import CALL, Piece, to_pieces
 from context_windows.messages.rewrites import Rewrite
-from context_windows.messages.shapes import FormatError, Message, compact
+from context_windows.messages.shapes import Message, compact
 from context_windows.models.catalog import Model
 
 
@@ -391,93 +386,3 @@ def _for_app(call: Piece, target: Target) -> dict[str, Any]:
     value = anthropic.input_object(stored.value)
     name = target.app_names.get(stored.name, stored.name)
     return {"id": stored.call_id, "name": name, "input": value}
-
-
-# --- histories -----------------------------------------------------------------------------------
-
-
-class Traced(NamedTuple):
-    """A message in the format of an SDK."""
-
-    origin: Message
-    """The stored message that it comes from; the first one if several became one."""
-    message: Any
-
-
-def write_history(messages: Sequence[Message], format: str) -> list[Any]:
-    """The messages as their clients wrote them. One that came in another format is derived: it may
-    become several, and several may become one. An erased one becomes none."""
-    return [each.message for each in trace_history(messages, format)]
-
-
-def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
-    """`write_history`, with the origin of each message."""
-    if format == PARTS:
-        return [Traced(message, message) for message in messages]
-    messages = [message for message in messages if not message.get("erased")]
-    found = [Traced(message, shown_original(message, format)) for message in messages]
-    if all(each.message is not None for each in found):
-        return found
-    target = Target(HISTORY, tool_names=_tool_names(messages))
-    written: list[Traced] = []
-    names = Seam().names  # Ids stay unique across the groups.
-    for is_foreign, run in groupby(found, lambda each: each.message is None):
-        if is_foreign:
-            arranged = arrange([each.origin for each in run], target, Seam(), Omissions())
-            for turns in _by_message(arranged.turns):
-                seam = Seam()
-                seam.names = names
-                written += _derived(Arrangement(turns, seam), format)
-                names = seam.names
-        else:
-            written += run
-    return written
-
-
-def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
-    """The names of the called tools by call id."""
-    pieces = (piece for message in messages for piece in to_pieces(message))
-    return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
-
-
-def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """The turns in groups. The steps of one message stay together."""
-    group: list[Turn] = []
-    for turn in turns:
-        if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
-            yield group
-            group = []
-        group.append(turn)
-    if group:
-        yield group
-
-
-def _said(turn: Turn) -> list[Piece]:
-    return turn.pieces or turn.calls
-
-
-def _derived(arranged: Arrangement, format: str) -> Iterator[Traced]:
-    """One group of turns in the format. Results have their own origins."""
-    speaker = _said(arranged.turns[0])[0].message
-    results = [result for turn in arranged.turns for result in turn.results]
-    body = find_dialect(format).build_body(arranged, HISTORY, Omissions())
-    for message in body[LISTS.get(format, "messages")]:
-        origin = speaker
-        if format == "ai-sdk":  # A UI message has its results and its metadata inside.
-            if origin["metadata"]:
-                message.setdefault("metadata", origin["metadata"])
-        elif results and (call_id := _answered_call(message, format)) is not None:
-            result = next((each for each in results if each.call_id == call_id), results[0])
-            origin = result.message
-            results = [each for each in results if each is not result]
-        yield Traced(origin, message)
-
-
-def _answered_call(message: dict[str, Any], format: str) -> str | None:
-    """The id of the call, if the message begins with a result."""
-    try:
-        role, parts = DIALECTS[format].parse_message(message)
-    except FormatError:
-        return None
-    pieces = to_pieces({"seq": None, "role": role, "parts": parts, "metadata": {}})
-    return pieces[0].call_id if pieces and pieces[0].kind == RESULT else None

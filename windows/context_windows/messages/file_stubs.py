@@ -12,8 +12,6 @@ leaves the store. So no text of a client is mistaken for one.
 """
 
 import re
-from binascii import b2a_base64
-from codecs import getincrementaldecoder
 from collections.abc import Container, Iterable, Iterator
 from struct import Struct
 from typing import Final, NamedTuple
@@ -27,8 +25,6 @@ KEY_CHARS: Final = 20
 SIGN: Final = "StoredFile01"
 """Stands in each stub, between the file's beginning and the key."""
 
-SLICE_BYTES: Final = 48 << 10
-"""Size of the content that is encoded in one step, in about 0.1 ms."""
 
 _FIELDS = Struct(">32sI??B??5Id")
 BEGINNING_CHARS: Final = STUB_CHARS - len(SIGN) - KEY_CHARS - 2 * _FIELDS.size - 2
@@ -41,7 +37,6 @@ _STUB = re.compile(
 _HEADER = re.compile(rb'data:([^,;"\\]{0,200}+)[^,"\\]{0,200};base64,\Z')
 _HEADER_CHARS_MAX = 420
 TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
-_TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")
 
 
 class Spelling(NamedTuple):
@@ -127,16 +122,6 @@ def inline_bytes(json: bytes, keys: Container[str]) -> int:
     return sum([stub.base64_chars for _, stub in find_stubs(json, keys)])
 
 
-def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
-    """The JSON in pieces: its stubs as in `find_stubs`, and the bytes around them."""
-    pieces: list[bytes | Stub] = []
-    end = 0
-    for start, stub in find_stubs(json, keys):
-        pieces += [json[end:start], stub]
-        end = start + STUB_CHARS
-    return [*pieces, json[end:]]
-
-
 def data_url_header(json: bytes, start: int) -> re.Match[bytes] | None:
     """The beginning of the data URL whose base64 begins at `start`. Its group is the media type."""
     return _HEADER.search(json, max(0, start - _HEADER_CHARS_MAX), start)
@@ -203,49 +188,3 @@ def without_keys(json: bytes, keys: Container[str]) -> bytes:
             for each in rest
         ]
     )
-
-
-class Speller:
-    """Writes a content as the inside of a JSON string, in slices, while its pieces arrive."""
-
-    def __init__(self, spelling: Spelling) -> None:
-        self._spelling = spelling
-        self._size = SLICE_BYTES - SLICE_BYTES % (spelling.line_chars // 4 * 3 or 3)
-        self._rest = b""
-        self._has_begun = False
-        self._decoder = getincrementaldecoder("utf-8")("replace")
-
-    def add(self, piece: bytes) -> Iterator[bytes]:
-        """The slices that this piece completes."""
-        start = self._size - len(self._rest)
-        self._rest += piece[:start]
-        while len(self._rest) == self._size:
-            yield self._written(self._rest)
-            self._rest, start = piece[start : start + self._size], start + self._size
-
-    def end(self) -> bytes:
-        """The last slice; it may be empty."""
-        return self._written(self._rest) if self._rest else b""
-
-    def _written(self, content: bytes) -> bytes:
-        is_url_safe, is_padded, line_chars, has_returns, is_text = self._spelling
-        if is_text:
-            return msgspec.json.encode(self._decoder.decode(content))[1:-1]
-        text = b2a_base64(content, newline=False)
-        if is_url_safe:
-            text = text.translate(_TO_URL_SAFE)
-        if not is_padded:
-            text = text.rstrip(b"=")
-        if line_chars:
-            lines = [text[at : at + line_chars] for at in range(0, len(text), line_chars)]
-            text = (rb"\r\n" if has_returns else rb"\n").join([b""] * self._has_begun + lines)
-            self._has_begun = True
-        return text
-
-
-def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
-    """The slices of a `Speller` for all pieces of a content."""
-    speller = Speller(spelling)
-    for piece in content:
-        yield from speller.add(piece)
-    yield speller.end()

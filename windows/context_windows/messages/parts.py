@@ -322,11 +322,6 @@ def is_refused(part: Mapping[str, Any]) -> bool:
     return is_answered and object_or_empty(part.get("approval")).get("approved") is False
 
 
-def waits_for_approval(part: Mapping[str, Any]) -> bool:
-    """Whether a person must still approve the call of a UI part."""
-    return part.get("state") == "approval-requested"
-
-
 def envelope_of(piece: Piece) -> str:
     """The body of the envelope that reasoning carries, or ""."""
     signature = piece.signature

@@ -1,7 +1,7 @@
 """The many names of one model: those of gateways, clouds, Ollama, Hugging Face and files.
 
-plain_name("us.meta.llama3-1-8b-instruct-v1:0")        # "llama-3.1-8b-instruct"
-plain_name("/models/Meta-Llama-3.1-8B-Instruct.gguf")  # the same
+read_name("us.meta.llama3-1-8b-instruct-v1:0").plain        # "llama-3.1-8b-instruct"
+read_name("/models/Meta-Llama-3.1-8B-Instruct.gguf").plain  # the same
 """
 
 import re
@@ -23,12 +23,6 @@ class Name(NamedTuple):
     """Whether it names open weights: as a file, a folder, a repository or a tag."""
     is_ollama: bool
     """Whether it has a tag or the prefix of Ollama."""
-
-
-def plain_name(name: str) -> str:
-    """A model's name as its maker writes it, without region, date and the like:
-    `us.anthropic.claude-opus-4-5-20251101-v1:0` and `anthropic/claude-opus-4-5` are one."""
-    return read_name(name).plain
 
 
 def read_name(name: str) -> Name:

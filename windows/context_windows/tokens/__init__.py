@@ -3,9 +3,8 @@ the rates of the model.
 
     costs = count_parts("o200k_base", [{"type": "text", "text": "Hello, world"}])  # [3]
 
-The first count with a vocabulary loads it, which takes up to a second and 70 MiB. On an event loop,
-count in a worker thread unless `is_loaded` returns True and `needs_thread` False. A process that
-has smaller or faster counters passes them to `use_counters`.
+The first count with a vocabulary loads it, which takes up to a second and 70 MiB. `is_loaded` tells
+whether that is done. A process that has smaller or faster counters passes them to `use_counters`.
 """
 
 from context_windows.tokens.counting import (
@@ -17,7 +16,6 @@ from context_windows.tokens.counting import (
     count_text,
     distribute,
     is_plain_text,
-    needs_thread,
     with_markup,
 )
 from context_windows.tokens.tokenizers import (
@@ -46,7 +44,6 @@ __all__ = [
     "distribute",
     "is_loaded",
     "is_plain_text",
-    "needs_thread",
     "use_counters",
     "with_markup",
 ]

@@ -13,7 +13,6 @@ takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail.
 A count loads its vocabulary if necessary (`tokenizers`).
 """
 
-import codecs
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -25,7 +24,6 @@ import msgspec
 
 from context_windows.messages.binary import may_have_binary, sent_reasoning, separate
 from context_windows.messages.file_stubs import SIGN, base64_chars, find_stubs, with_notes
-from context_windows.messages.media import DATA_FIELDS, PDF_START
 from context_windows.messages.outputs import contents, may_hold_media
 from context_windows.messages.parts import (
     CALL,
@@ -72,9 +70,6 @@ releases the GIL while it counts."""
 TALLY_CHARS_MIN: Final = 256
 """Shorter texts are always counted whole."""
 
-FILE_TOKENIZER: Final = "o200k_base"
-SAMPLES, SAMPLE_BYTES = 16, 4096
-"""The tokens of a long file of text are estimated from these samples, by that tokenizer."""
 
 SUMMARY_FRAME_TOKENS: Final = 80
 """What Anthropic bills for its own words around a `compaction` block."""
@@ -106,22 +101,6 @@ def count_text(tokenizer: str, text: str) -> int:
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
     return _count_on(count, _Counted(), text).tokens
-
-
-def count_text_file(content: bytes) -> int:
-    """An estimate of the tokens of a file, on the safe side; 0 unless the content is UTF-8."""
-    decoder = codecs.getincrementaldecoder("utf-8")()
-    try:
-        for start in range(0, len(content), 1 << 16):  # In slices, which release the GIL.
-            decoder.decode(content[start : start + (1 << 16)])
-        decoder.decode(b"", final=True)
-    except UnicodeDecodeError:
-        return 0
-    starts = range(0, len(content), max(SAMPLE_BYTES, len(content) // SAMPLES))
-    samples = [content[start : start + SAMPLE_BYTES] for start in starts]
-    count = token_counter(FILE_TOKENIZER)
-    tokens = sum(count(sample.decode(errors="ignore")) for sample in samples)
-    return round(1.1 * tokens * len(content) / sum(map(len, samples)))
 
 
 class _Counted(NamedTuple):
@@ -377,38 +356,6 @@ def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: Model = "") ->
             is_quoted = profile_of(model).rates.template.quotes_results
             return not (is_quoted or may_hold_media(text))
     return False
-
-
-def needs_thread(parts: Sequence[Mapping[str, Any]], chars_max: int = THREAD_CHARS_MIN) -> bool:
-    """Whether counting these parts may block an event loop for too long: whether they have more
-    than `chars_max` characters, or may have a file to read. Stops at the limit."""
-    left = chars_max
-    pending: list[Any] = list(parts)
-    while pending:
-        value = pending.pop()
-        if isinstance(value, str):
-            left -= len(value)
-            if left >= 0 and may_hold_media(value):
-                return True
-        else:
-            left -= 8
-            if isinstance(value, Mapping):
-                if any(isinstance(value.get(name), str) for name in DATA_FIELDS):
-                    return True
-                pending.extend(value.values())
-            elif isinstance(value, (list, tuple)):
-                pending.extend(value)
-        if left < 0:
-            return True
-    return False
-
-
-def may_block(messages: bytes) -> bool:
-    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
-    return _PDF_START in messages
-
-
-_PDF_START = PDF_START.encode()
 
 
 def distribute(total: int, weights: Sequence[int]) -> list[int]:

@@ -249,29 +249,6 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return self.opened_version or self.version
 
 
-def are_alone(infos: Iterable[Info]) -> bool:
-    """Whether each of these messages can join a window independently of the others: it has no
-    links, is not a late answer, and begins with a part that is not blank."""
-    for info in infos:
-        parts = info.parts
-        if not parts or parts[0].blank or info.precedes or not are_plain(parts):
-            return False
-    return True
-
-
-info_encoder = msgspec.msgpack.Encoder()
-info_decoder = msgspec.msgpack.Decoder(Info)
-
-recent_info = lru_cache(maxsize=512)(info_decoder.decode)
-"""As `info_decoder.decode`, for messages that are read twice in a row: the leader examines them for
-a switch of the branch, and then the state machine does."""
-
-
-def stored_tokens(info: bytes) -> int:
-    """The cost of a stored message in tokens."""
-    return info_decoder.decode(info).tokens
-
-
 def timestamp(at_ms: int) -> str:
     """RFC 3339 in UTC with milliseconds and `Z`. `at_ms` counts from the Unix epoch."""
     second, millisecond = divmod(at_ms, 1000)

@@ -638,12 +638,6 @@ def joined(items: Iterable[Item]) -> Window:
     return window
 
 
-def position_after(items: Sequence[Item], seq: int) -> int:
-    """The position of the first item that is later than message `seq`; the end if none is."""
-    later = (at for at, item in enumerate(items) if item.seq > seq and type(item) is not MarkerItem)
-    return next(later, len(items))
-
-
 def _may_leave(item: Item, part: int) -> bool:
     """Whether a later result of the same call replaces this result. A `running` or pinned result,
     or one inside a summary or a UI part, is not replaced: both results stay."""

@@ -33,10 +33,11 @@ from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader, 
 from context_node.jobs.archive.rows import verified
 from context_node.jobs.backup.row_checks import MALFORMED
 from context_node.service.history import HIDDEN, patched_body
+from context_node.state.messages.file_references import for_clients
+from context_node.state.messages.inline_files import split_at_stubs, written
 from context_node.state.shard.context import CopiedMessage, read_meta, read_unsealed
-from context_windows.messages.file_members import for_clients
-from context_windows.messages.file_stubs import file_keys, split_at_stubs, written
-from context_windows.window.items import info_decoder
+from context_node.state.window.stored_items import info_decoder
+from context_windows.messages.file_stubs import file_keys
 from contextstore import AsyncStore, NotFound, ServerError, Unavailable
 
 FINDINGS_MAX = 1_000

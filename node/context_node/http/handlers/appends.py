@@ -35,8 +35,17 @@ from context_node.service.service import Service
 from context_node.state.api.errors import FileNotFound, TooLarge
 from context_node.state.api.requests import Append, Delta, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
+from context_node.state.messages.file_references import find_references, put_stub
+from context_node.state.messages.inline_files import (
+    MEDIA_CHARS_MIN,
+    find_files,
+    split_at_stubs,
+    written,
+)
+from context_node.state.messages.texts import read_as_text
+from context_node.vocabularies import count_text_file
 from context_windows.errors import ApiError, InvalidRequest, Unprocessable
-from context_windows.messages.file_members import Member, find_references, put_stub, read_as_text
+from context_windows.messages.file_members import Member
 from context_windows.messages.file_stubs import (
     BEGINNING_CHARS,
     KEY_CHARS,
@@ -44,15 +53,11 @@ from context_windows.messages.file_stubs import (
     Spelling,
     Stub,
     find_stubs,
-    split_at_stubs,
     without_keys,
-    written,
 )
-from context_windows.messages.inline_files import MEDIA_CHARS_MIN, find_files
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.messages.shapes import FormatError
 from context_windows.preparation.new_messages import NewMessage, check_format
-from context_windows.tokens.counting import count_text_file
 from context_windows.tokens.media import measure_content
 from context_windows.window.items import SYSTEM_ROLES
 

@@ -32,9 +32,9 @@ from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
 from context_node.state.api.views import Page, TrialResult
-from context_windows import formats
+from context_node.state.messages.file_references import for_clients
+from context_node.state.messages.histories import write_history
 from context_windows.errors import ApiError
-from context_windows.messages.file_members import for_clients
 from context_windows.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_windows.window.items import FileRef
 
@@ -258,7 +258,7 @@ def message_as(message: bytes, format: str) -> bytes:
 def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
     """The JSON of each message in another format. One message may become several."""
     stored = msgspec.json.decode(b"[%b]" % b",".join(messages))
-    return [msgspec.json.encode(message) for message in formats.write_history(stored, format)]
+    return [msgspec.json.encode(message) for message in write_history(stored, format)]
 
 
 async def json_for_clients(

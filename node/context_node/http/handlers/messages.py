@@ -55,12 +55,12 @@ from context_node.http.schema.responses import (
 from context_node.state.api.requests import PatchMetadata, Shown
 from context_node.state.api.searches import Hits, SearchContexts
 from context_node.state.api.views import Page
+from context_node.state.messages.histories import trace_history
+from context_node.state.messages.texts import plain_text
 from context_node.state.search.secrets import all_masked
 from context_node.state.shard.derived import named_sources
-from context_windows import formats
 from context_windows.errors import ApiError, InvalidRequest
 from context_windows.messages.file_stubs import file_keys
-from context_windows.messages.texts import plain_text
 
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Messages", errors=(404,))
@@ -322,7 +322,7 @@ def _encode_page(page: Page, format: str) -> bytes:
     if format == "parts":
         return msgspec.json.encode(MessagesResponse(pre_encoded(messages), *position))
     stored = msgspec.json.decode(messages)
-    traced = formats.trace_history(stored, format)
+    traced = trace_history(stored, format)
     response = FormattedMessagesResponse(
         [each.message for each in traced],
         [each.origin["seq"] for each in traced],

@@ -25,10 +25,11 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.file_state import HeldFile, split_chunks
 from context_node.state.shard.loads import ContextEnd, RowBatch
+from context_node.state.window.stored_items import extents_upto, info_decoder
 from context_node.storage.databases.packing import pack
 from context_node.storage.databases.state_store import name_hash
-from context_windows.window.extents import Extent, extents_upto
-from context_windows.window.items import FileRef, info_decoder
+from context_windows.window.extents import Extent
+from context_windows.window.items import FileRef
 from context_windows.window.window import Totals
 
 

@@ -14,6 +14,7 @@ from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.usage import MODELS_MAX
 from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.compactor_runs import Run
 from context_node.state.shard.context import (
     ACTIVE,
     SEQ_MASK,
@@ -27,10 +28,9 @@ from context_node.state.shard.context import (
 from context_node.state.shard.open_messages import FOLLOWERS_MAX
 from context_node.state.shard.past_windows import read_rewrite
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
-from context_windows.compaction.compactors import Run
+from context_node.state.window.stored_items import BodyWithInfo, info_decoder, restore_items
 from context_windows.errors import Unprocessable
 from context_windows.window.extents import (
-    BodyWithInfo,
     Edited,
     Extent,
     Listed,
@@ -39,9 +39,8 @@ from context_windows.window.extents import (
     Summary,
     Unchanged,
     WithBody,
-    restore_items,
 )
-from context_windows.window.items import Item, info_decoder, message_items
+from context_windows.window.items import Item, message_items
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 NUMBER_MAX: Final = 2**53 - 1

@@ -30,11 +30,12 @@ from context_node.jobs.summaries.calls import (
     decode_object,
 )
 from context_node.jobs.summaries.scheduler import CompactorRun
+from context_node.state.messages.texts import plain_text
+from context_node.vocabularies import needs_thread
 from context_windows import formats, tokens
 from context_windows.compaction.compactors import Summarize, Webhook
 from context_windows.messages.parts import check_part, encode_json
 from context_windows.messages.shapes import is_plain_json
-from context_windows.messages.texts import plain_text
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, timestamp
 
@@ -307,7 +308,7 @@ async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
     parts = [part for message in messages for part in message.parts]
     counts = (_count_message(run.tokenizer, message.parts) for message in messages)
     await vocabularies.load(run.tokenizer)
-    size = await in_thread_if(tokens.needs_thread(parts), lambda: sum(counts))
+    size = await in_thread_if(needs_thread(parts), lambda: sum(counts))
     most = round(run.max_tokens * TOLERANCE)
     if size > most:
         raise RunError("too_long", f"The response has {size} tokens, and may have {most}.")

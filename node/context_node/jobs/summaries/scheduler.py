@@ -31,6 +31,7 @@ from context_node.state.api.results import Begun
 from context_node.state.api.usage import Payer
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import BeginRun, FailRun, Rules, StoredMessage
+from context_node.state.shard.compactor_runs import next_run_ms
 from context_node.state.shard.context import (
     ACTIVE,
     Context,
@@ -41,21 +42,22 @@ from context_node.state.shard.context import (
 from context_node.state.shard.ledger import Charge, NoteUsage
 from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.shard_state import Event
-from context_node.storage.errors import StorageError
-from context_windows.compaction.compactors import Compactor, Summarize, next_run_ms
-from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
-from context_windows.compaction.selection import (
+from context_node.state.window.selection import (
     Choice,
     choose_range,
     first_gap,
     items_in,
     result_tokens_max,
 )
+from context_node.state.window.stored_items import info_decoder
+from context_node.storage.errors import StorageError
+from context_windows.compaction.compactors import Compactor, Summarize
+from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_windows.compaction.shortening import shorten
 from context_windows.errors import ApiError
 from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_usage
 from context_windows.messages.parts import RESULT
-from context_windows.window.items import Item, info_decoder, live_item
+from context_windows.window.items import Item, live_item
 from context_windows.window.ranges import Range, without
 from context_windows.window.window import Window
 

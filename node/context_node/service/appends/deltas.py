@@ -39,6 +39,7 @@ from context_node.state.shard.context import Context, IdRow, messages_budget
 from context_node.state.shard.message_ids import DIGEST_BYTES
 from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.splices import find_splices
+from context_node.vocabularies import needs_thread
 from context_windows import formats, tokens
 from context_windows.errors import ApiError, InvalidRequest, Unprocessable
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
@@ -142,14 +143,14 @@ class OpenRevision:
     def needs_thread(self, message: NewMessage, delta: Delta) -> bool:
         """Whether `prepare` may block the event loop for too long."""
         if not self._costs:
-            return tokens.needs_thread(message.parts)
+            return needs_thread(message.parts)
         if _new_chars(delta) > tokens.THREAD_CHARS_MIN:
             return True
         new = [part for at, part in enumerate(message.parts) if self._known(at, part) is None]
         if all(part_kind(part) in (TEXT, REASONING) for part in new):  # They have no files.
             texts = [each for part in new for each in part.values() if type(each) is str]
             return sum(map(len, texts)) > LOOP_CHARS_MAX
-        return tokens.needs_thread(new, LOOP_CHARS_MAX)
+        return needs_thread(new, LOOP_CHARS_MAX)
 
     def prepare(self, message: NewMessage) -> PreparedMessage | None:
         """As `prepare_all`, but with upper bounds for the cuts of parts that have grown. None if it

@@ -47,8 +47,9 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import changed_configs, first_config
 from context_node.state.shard.shard_state import ShardState
+from context_node.state.window.stored_items import info_decoder
+from context_node.state.window.trials import Trial
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
-from context_windows.compaction.trials import Trial
 from context_windows.errors import Unprocessable
 from context_windows.formats import PARTS
 from context_windows.formats.media_rules import unix_s
@@ -57,12 +58,7 @@ from context_windows.messages.parts import encode_json, shown_part
 from context_windows.preparation.histories import History
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.items import (
-    SYSTEM_ROLES,
-    Item,
-    MessageItem,
-    info_decoder,
-)
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem

@@ -54,7 +54,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import changed_configs, changed_metadata, first_config
 from context_node.state.shard.preamble_changes import changed_preamble
-from context_windows.compaction.limits import limits_of
+from context_node.state.window.limits import limits_of
 from context_windows.compaction.plan import Plan, is_due
 from context_windows.errors import Unprocessable
 from context_windows.messages.parts import encode_json

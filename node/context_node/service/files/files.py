@@ -51,6 +51,8 @@ from context_node.state.api.errors import (
     accepted,
 )
 from context_node.state.apply.files import INTERRUPTED
+from context_node.state.messages.file_references import for_clients
+from context_node.state.messages.inline_files import Speller, split_at_stubs
 from context_node.state.shard.file_state import (
     CHUNK_BYTES,
     EndUpload,
@@ -58,15 +60,7 @@ from context_node.state.shard.file_state import (
     split_chunks,
 )
 from context_windows.errors import ApiError
-from context_windows.messages.file_members import for_clients
-from context_windows.messages.file_stubs import (
-    Speller,
-    Stub,
-    file_keys,
-    inline_bytes,
-    may_have_files,
-    split_at_stubs,
-)
+from context_windows.messages.file_stubs import Stub, file_keys, inline_bytes, may_have_files
 from context_windows.window.items import FileRef
 
 logger = logging.getLogger("contextstore.files")

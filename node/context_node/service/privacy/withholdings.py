@@ -32,8 +32,8 @@ from context_node.state.shard.commands import SINCE, WithholdMessages
 from context_node.state.shard.context import Context
 from context_node.state.shard.derived import latest_sources, named_sources
 from context_node.state.shard.sharing import RecallScope, continues_withheld_turn, profile_scope
+from context_node.state.window.stored_items import info_decoder
 from context_windows.errors import Unprocessable
-from context_windows.window.items import info_decoder
 
 Origins = dict[str, Source | None]
 """By the id of a context, the message at which it was forked; None if it is no fork."""

@@ -5,10 +5,10 @@ import msgspec
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.state.api.searches import ProfileEntry
+from context_node.state.messages.texts import said_text
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.derived import entry_sources
 from context_node.state.shard.erasures import erased_seqs
-from context_windows.messages.texts import said_text
 from context_windows.window.ranges import merged, without
 
 READ_BYTES_MAX = 4 << 20

@@ -6,13 +6,19 @@ from typing import Any
 import msgspec
 
 from context_node.state.api.searches import ProfileEntry
+from context_node.state.messages.texts import plain_text
 from context_node.state.search.secrets import all_masked
 from context_node.state.search.snippets import excerpt
 from context_node.state.shard.context import BodyRow, Config
 from context_node.state.shard.derived import named_sources
+from context_node.state.window.recalled_blocks import (
+    CLOSING,
+    NAME_CHARS_MAX,
+    Quote,
+    day_line,
+    quote_line,
+)
 from context_windows import formats, tokens
-from context_windows.messages.texts import plain_text
-from context_windows.window.blocks import CLOSING, NAME_CHARS_MAX, Quote, day_line, quote_line
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4

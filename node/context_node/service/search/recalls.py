@@ -35,22 +35,18 @@ from context_node.state.api.errors import ArchiveUnavailable
 from context_node.state.api.requests import Append
 from context_node.state.api.searches import Recall, RecallResult, Skipped
 from context_node.state.apply.recalls import is_worth_a_block, question_position
+from context_node.state.messages.texts import said_text
 from context_node.state.search import ranking
 from context_node.state.shard.branches import Branch, count_in, seqs_in
 from context_node.state.shard.commands import AppendMessages, Candidates, Shared
 from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import recall_for
+from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, Place, Quote
+from context_node.state.window.stored_items import held_ranges, shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.errors import ApiError
-from context_windows.messages.texts import said_text
-from context_windows.window.blocks import (
-    OPENING,
-    PROFILE_OPENING,
-    Place,
-    Quote,
-)
-from context_windows.window.extents import Listed, Recalled, held_ranges, shared_blocks
+from context_windows.window.extents import Listed, Recalled
 from context_windows.window.lists import list_tokens
 from context_windows.window.ranges import merged
 

@@ -46,6 +46,7 @@ from context_node.state.api.searches import (
     bare_hit,
     least_coverage,
 )
+from context_node.state.messages.texts import message_text
 from context_node.state.search import ranking
 from context_node.state.search.secrets import all_masked
 from context_node.state.search.snippets import CHUNK_CHARS, has_term, snippet
@@ -65,7 +66,6 @@ from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.sharing import title_of
 from context_windows.errors import Unprocessable
-from context_windows.messages.texts import message_text
 from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 

@@ -28,15 +28,16 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
 from context_node.state.api.errors import CursorAhead, Unavailable
 from context_node.state.api.views import Frame
+from context_node.state.messages.histories import write_history
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.context import BodyRow, Context, ContextMeta
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.open_messages import FOLLOWER_BYTES_MAX, FOLLOWERS_MAX
 from context_node.state.shard.shard_state import Event
+from context_node.state.window.stored_items import info_decoder
 from context_windows import formats
 from context_windows.messages.file_stubs import SIGN, may_have_files
 from context_windows.messages.parts import encode_json
-from context_windows.window.items import info_decoder
 
 MESSAGES_PER_PULL = 100
 BYTES_PER_PULL = 256 << 10
@@ -387,7 +388,7 @@ def shown(body: bytes, format: str) -> dict[str, Any]:
     position: dict[str, Any] = {
         name: stored[name] for name in ("seq", "revision", "erased", "hidden") if name in stored
     }
-    return {**position, "messages": formats.write_history([stored], format)}
+    return {**position, "messages": write_history([stored], format)}
 
 
 def _first_position(replica: Replica, context: Context, cursor: int) -> int:

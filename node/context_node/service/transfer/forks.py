@@ -63,11 +63,12 @@ from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite,
 from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.sharing import Sharing
+from context_node.state.window.stored_items import without_shared
 from context_windows.compaction.explanations import first_change
 from context_windows.errors import ApiError
 from context_windows.messages.parts import encode_json
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.extents import Extent, WithBody, without_shared
+from context_windows.window.extents import Extent, WithBody
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, without
 

@@ -32,36 +32,35 @@ from context_node.state.shard.hiding import may_reveal, spans, without_derived
 from context_node.state.shard.past_windows import (
     PastWindow,
     RewriteRecord,
+    are_alone,
     needed_versions,
     past_window,
     read_rewrite,
     whole_extents,
 )
 from context_node.state.shard.shard_state import not_found
-from context_windows.compaction.explanations import first_change
-from context_windows.compaction.limits import Limits
-from context_windows.compaction.lists import without_entries
-from context_windows.compaction.plan import Plan, share
-from context_windows.messages.rewrites import Rewrite
-from context_windows.window.extents import (
-    Edited,
-    Extent,
-    Summary,
-    Unchanged,
+from context_node.state.window.limits import Limits
+from context_node.state.window.stored_items import (
     held_ranges,
+    info_decoder,
+    recent_info,
     restore_items,
-    to_extents,
 )
-from context_windows.window.items import are_alone, info_decoder, live_item, recent_info
-from context_windows.window.ranges import Range, merged, without
-from context_windows.window.synthetic_items import SummaryItem
-from context_windows.window.tombstones import (
+from context_node.state.window.tombstones import (
     mark_erased_results,
     with_returned,
     with_revision,
+    without_entries,
     without_messages,
     without_tombstones,
 )
+from context_windows.compaction.explanations import first_change
+from context_windows.compaction.plan import Plan, share
+from context_windows.messages.rewrites import Rewrite
+from context_windows.window.extents import Edited, Extent, Summary, Unchanged, to_extents
+from context_windows.window.items import live_item
+from context_windows.window.ranges import Range, merged, without
+from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.window import Window
 
 MESSAGES_PER_READ = 16

@@ -35,12 +35,12 @@ import zstandard
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.service.windows.checkpoints import SEPARATOR, Checkpoint, Checkpoints, Prefix
 from context_node.state.api.views import WindowMetadata
+from context_node.state.messages.file_references import for_clients
 from context_node.state.render import preamble_settings, render_window
 from context_node.state.shard.context import Epoch
 from context_windows import formats
-from context_windows.messages.file_members import for_clients
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
-from context_windows.tokens.counting import may_block
+from context_windows.messages.media import PDF_START
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
 from context_windows.window.preambles import Preamble
@@ -69,6 +69,8 @@ _encode = msgspec.json.Encoder().encode
 # Only the event loop uses these.
 _compress = zstandard.ZstdCompressor(level=1).compress
 _decompress = zstandard.ZstdDecompressor().decompress
+
+_PDF_START = PDF_START.encode()
 
 
 class Variant(NamedTuple):
@@ -538,6 +540,11 @@ def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
             seqs += range(segment.to_seq, first - 1, -1)[: UNSENT_MAX - len(seqs)]
     why = "a blank message, or a result without its call"
     return [{"seq": seq, "part": None, "code": "blank", "why": why} for seq in reversed(seqs)]
+
+
+def may_block(messages: bytes) -> bool:
+    """Whether this JSON has the beginning of a PDF in base64. Even a small one may take long."""
+    return _PDF_START in messages
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:

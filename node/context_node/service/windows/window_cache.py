@@ -13,7 +13,7 @@ from typing import NamedTuple
 from context_node.cluster.replication.maintenance.context_cache import ITEM_BYTES
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.rendering import RenderedWindow, Variant
-from context_windows.compaction.fitting import Fitting
+from context_node.state.window.fitting import Fitting
 from context_windows.window.items import Item
 from context_windows.window.preambles import Sizes
 from context_windows.window.window import Window

@@ -63,8 +63,8 @@ from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import spans
 from context_node.state.shard.past_windows import RewriteRecord, read_rewrite
 from context_node.state.shard.preamble_changes import PreambleInfo
+from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
-from context_windows.compaction.fitting import Fitting, fit
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_windows.errors import Unprocessable
 from context_windows.messages.rewrites import Rewrite

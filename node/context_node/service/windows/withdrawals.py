@@ -30,9 +30,10 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, read_record
 from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.sharing import RecallScope, Withdrawal
+from context_node.state.window.stored_items import shared_blocks
 from context_node.storage.errors import StorageError
 from context_windows.errors import ApiError
-from context_windows.window.extents import Extent, shared_blocks
+from context_windows.window.extents import Extent
 
 FINISH_S = 2.0
 """Time between two attempts for the withdrawals that no request waits for."""

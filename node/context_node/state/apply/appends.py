@@ -30,6 +30,7 @@ from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.state.apply.withdrawals import check_not_withdrawn
+from context_node.state.messages.texts import said_text
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
@@ -55,29 +56,26 @@ from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.policies import first_config
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.state.shard.sharing import continues_withheld_turn
-from context_windows.compaction.lists import without_entries
+from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
 from context_windows.errors import Unprocessable
 from context_windows.formats.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
-from context_windows.messages.texts import said_text
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import (
     SYSTEM_ROLES,
     Info,
     Item,
     MessageItem,
-    info_decoder,
-    info_encoder,
     live_item,
     message_items,
     timestamp,
 )
 from context_windows.window.returns import missing_calls
 from context_windows.window.synthetic_items import MarkerItem, list_entries
-from context_windows.window.tombstones import with_revision
 from context_windows.window.units import link
 from context_windows.window.window import Window
 

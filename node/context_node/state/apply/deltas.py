@@ -17,7 +17,8 @@ from context_node.state.shard.message_ids import find_revision, with_delta
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_node.state.shard.splices import spliced
-from context_windows.window.items import info_decoder, info_encoder, message_items
+from context_node.state.window.stored_items import info_decoder, info_encoder
+from context_windows.window.items import message_items
 
 
 def check_base(

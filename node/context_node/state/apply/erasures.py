@@ -35,6 +35,8 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
+from context_node.state.window.stored_items import held_ranges, info_decoder, restore_items
+from context_node.state.window.tombstones import with_returned, without_messages
 from context_windows.compaction.lists import without_lists
 from context_windows.compaction.plan import Plan, compact
 from context_windows.window.blocks import without_blocks
@@ -45,14 +47,11 @@ from context_windows.window.extents import (
     Marker,
     Summary,
     Unchanged,
-    held_ranges,
-    restore_items,
     to_extents,
 )
-from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, info_decoder
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import MarkerItem, SummaryItem
-from context_windows.window.tombstones import with_returned, without_messages
 from context_windows.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20

@@ -126,8 +126,8 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
+from context_node.state.window.recalled_blocks import source_ids
 from context_windows.errors import ApiError
-from context_windows.window.blocks import source_ids
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.window import Window
 

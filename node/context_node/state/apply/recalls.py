@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from context_node.state.api.searches import RecallResult, skipped
 from context_node.state.shard.commands import Candidates, Shared
 from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.window.recalled_blocks import Place, Quote, block_item, quoted_seqs
 from context_windows.compaction.plan import (
     Outcome,
     Plan,
@@ -22,14 +23,7 @@ from context_windows.compaction.plan import (
 )
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.blocks import (
-    Place,
-    Quote,
-    block_item,
-    profile_block,
-    quoted_seqs,
-    with_block,
-)
+from context_windows.window.blocks import profile_block, with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.window import Window

@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.state.shard.commands import Recount
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import Item, MessageItem, edited
-from context_windows.window.lists import recounted_entries
+from context_windows.window.lists import ListEntry, count_pair
 from context_windows.window.synthetic_items import (
     ListItem,
     RecalledItem,
@@ -54,3 +55,14 @@ def upper_bound(item: Item) -> Recount:
     sizes = zip(parts, item.parts, strict=True)
     counts = tuple(max(len(encode_json(part)), info.tokens) for part, info in sizes)
     return Recount(item.kind, item.seq, counts)
+
+
+def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
+    """The entries with new costs. `counts` has the two results of `count_pair` for each entry. If
+    its length does not fit, it was made for another list, and the entries get upper bounds."""
+    if len(counts) != 2 * len(entries):
+        counts = [cost for each in entries for cost in count_pair(each.key, each.value)]
+    return tuple(
+        replace(entry, key_tokens=entry.key_tokens if entry.is_note else key, value_tokens=value)
+        for entry, key, value in zip(entries, counts[::2], counts[1::2], strict=True)
+    )

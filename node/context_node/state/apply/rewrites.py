@@ -24,6 +24,7 @@ from context_node.state.shard.commands import (
     RewriteWindow,
     StoredMessage,
 )
+from context_node.state.shard.compactor_runs import GIVE_UP_FAILURES, begun, failed, next_run_ms
 from context_node.state.shard.context import Context, extra_tokens
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import (
@@ -31,30 +32,31 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_windows.compaction.compactors import GIVE_UP_FAILURES, begun, failed, next_run_ms
-from context_windows.compaction.fitting import fit
-from context_windows.compaction.lists import without_entries, without_lists
+from context_node.state.window.fitting import fit
+from context_node.state.window.recalled_blocks import is_copy_of_block, without_stale_blocks
+from context_node.state.window.spans import Spans
+from context_node.state.window.stored_items import held_ranges, info_decoder
+from context_node.state.window.tombstones import (
+    mark_erased_results,
+    position_after,
+    without_entries,
+)
+from context_windows.compaction.lists import without_lists
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
 from context_windows.errors import Unprocessable
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.blocks import (
-    is_copy_of_block,
-    without_blocks,
-    without_stale_blocks,
-)
-from context_windows.window.extents import held_ranges, to_extents
+from context_windows.window.blocks import without_blocks
+from context_windows.window.extents import to_extents
 from context_windows.window.items import (
     SYSTEM_ROLES,
     Item,
     MessageItem,
     as_message,
-    info_decoder,
     live_item,
     message_items,
 )
-from context_windows.window.ranges import Spans, merged, without
+from context_windows.window.ranges import merged, without
 from context_windows.window.synthetic_items import ListItem, MarkerItem, RecalledItem, summary_item
-from context_windows.window.tombstones import mark_erased_results
 from context_windows.window.units import (
     Links,
     find_provider_summary,
@@ -63,7 +65,7 @@ from context_windows.window.units import (
     opens_call,
     waiting_calls,
 )
-from context_windows.window.window import Window, joined, position_after
+from context_windows.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:

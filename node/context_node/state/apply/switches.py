@@ -26,18 +26,17 @@ from context_node.state.shard.shard_state import (
     ShardState,
     compaction_event,
 )
-from context_windows.compaction.plan import Outcome, compact
-from context_windows.errors import Unprocessable
-from context_windows.window.blocks import with_shared_blocks
-from context_windows.window.extents import (
+from context_node.state.window.recalled_blocks import with_shared_blocks
+from context_node.state.window.stored_items import (
     BodyWithInfo,
-    Edited,
-    Extent,
-    Summary,
     held_ranges,
+    recent_info,
     restore_items,
 )
-from context_windows.window.items import Item, MessageItem, recent_info
+from context_windows.compaction.plan import Outcome, compact
+from context_windows.errors import Unprocessable
+from context_windows.window.extents import Edited, Extent, Summary
+from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.window import Window

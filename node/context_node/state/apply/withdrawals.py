@@ -21,8 +21,8 @@ from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import Event, ShardState, compaction_event
 from context_node.state.shard.sharing import RecallScope, Withdrawal
+from context_node.state.window.recalled_blocks import source_ids
 from context_windows.compaction.plan import NOTHING
-from context_windows.window.blocks import source_ids
 
 SCOPES_MAX = 256
 

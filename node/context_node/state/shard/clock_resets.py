@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
+from context_node.state.shard.compactor_runs import HOUR_MS
 from context_node.state.shard.context import ContextMeta
-from context_windows.compaction.compactors import HOUR_MS
 
 SKEW_MS: Final = 30_000
 """Difference between two clocks that is no delay of a message."""

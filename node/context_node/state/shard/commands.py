@@ -29,11 +29,11 @@ from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
 from context_node.state.shard.splices import Splice
-from context_windows.compaction.limits import Limits
+from context_node.state.window.limits import Limits
+from context_node.state.window.recalled_blocks import Quote
 from context_windows.messages.parts import PartInfo
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.blocks import Quote
 from context_windows.window.extents import Extent
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 from context_windows.window.ranges import Range

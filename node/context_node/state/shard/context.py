@@ -20,6 +20,7 @@ from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.compactor_runs import Run, rewritten
 from context_node.state.shard.derived import DerivedMessages
 from context_node.state.shard.erasures import Erasure
 from context_node.state.shard.file_state import HeldFile
@@ -33,22 +34,20 @@ from context_node.state.shard.open_messages import (
 )
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
-from context_windows.compaction.compactors import Run, rewritten
-from context_windows.compaction.limits import Limits
-from context_windows.compaction.plan import Plan
-from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.extents import (
-    Extent,
-    add_extents,
+from context_node.state.window.limits import Limits
+from context_node.state.window.stored_items import (
     drop_last,
     extents_between,
     held_ranges,
+    info_decoder,
     restore_items,
     shared_blocks,
-    to_extents,
     without_shared,
 )
-from context_windows.window.items import Item, info_decoder
+from context_windows.compaction.plan import Plan
+from context_windows.messages.rewrites import Rewrite, with_rewrite
+from context_windows.window.extents import Extent, add_extents, to_extents
+from context_windows.window.items import Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.window import Totals, UnloadedPrefix, Window

@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from context_node.state.api.searches import Source
+from context_node.state.messages.texts import passages
 from context_node.state.shard.sharing import is_profile
 from context_windows.messages.parts import CALL_AND_RESULT, RESULT
-from context_windows.messages.texts import passages
 from context_windows.window.ranges import Range, merged
 
 MADE_FROM: Final = "made_from"

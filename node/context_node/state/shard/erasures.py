@@ -13,8 +13,9 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.shard.commands import StoredMessage
+from context_node.state.window.stored_items import info_decoder, info_encoder
 from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, encode_json
-from context_windows.window.items import Info, info_decoder, info_encoder
+from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
 """Takes the place of the digest of a message id or an idempotency key, which would confirm a guess

@@ -13,20 +13,20 @@ import msgspec
 from context_node.state.api.errors import VersionGone
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import Context
-from context_windows.compaction.explanations import UNCHANGED, Why
-from context_windows.compaction.limits import Limits
-from context_windows.messages.rewrites import Rewrite
-from context_windows.window.extents import (
+from context_node.state.window.limits import Limits
+from context_node.state.window.stored_items import (
     BodyWithInfo,
-    Extent,
-    WithBody,
     held_ranges,
+    info_decoder,
     restore_items,
     without_shared,
 )
-from context_windows.window.items import Info, info_decoder, live_item
+from context_node.state.window.tombstones import without_tombstones
+from context_windows.compaction.explanations import UNCHANGED, Why
+from context_windows.messages.rewrites import Rewrite
+from context_windows.window.extents import Extent, WithBody
+from context_windows.window.items import Info, are_plain, live_item
 from context_windows.window.ranges import Range
-from context_windows.window.tombstones import without_tombstones
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
@@ -215,6 +215,16 @@ def past_window(
             window.mark_stable(newest)
     window.settle()
     return PastWindow(window, newest, head)
+
+
+def are_alone(infos: Iterable[Info]) -> bool:
+    """Whether each of these messages can join a window independently of the others: it has no
+    links, is not a late answer, and begins with a part that is not blank."""
+    for info in infos:
+        parts = info.parts
+        if not parts or parts[0].blank or info.precedes or not are_plain(parts):
+            return False
+    return True
 
 
 def _check_revision(info: Info, version: int) -> None:

@@ -15,6 +15,7 @@ from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEve
 from context_node.state.shard.changes import Changes, Found
 from context_node.state.shard.cluster_state import ClusterState
 from context_node.state.shard.commands import ContextCommand, KeyUse, Rules
+from context_node.state.shard.compactor_runs import UNSUMMARIZED_RANGES_MAX
 from context_node.state.shard.context import (
     ArchivePosition,
     Config,
@@ -32,13 +33,13 @@ from context_node.state.shard.past_windows import rewrite_record
 from context_node.state.shard.policies import Policy, policy_preamble, recall_for, strategy_for
 from context_node.state.shard.retention import RetentionState, retention_ms
 from context_node.state.shard.sharing import RecallScope, Withdrawal
-from context_windows.compaction.compactors import UNSUMMARIZED_RANGES_MAX
+from context_node.state.window.limits import Limits, limits_of
+from context_node.state.window.recalled_blocks import source_ids, without_stale_blocks
+from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
-from context_windows.compaction.limits import Limits, limits_of
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
 from context_windows.messages.rewrites import Rewrite, with_rewrite
-from context_windows.window.blocks import has_blocks, source_ids, without_stale_blocks
-from context_windows.window.extents import shared_blocks
+from context_windows.window.blocks import has_blocks
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_windows.window.ranges import Range, merged

@@ -12,7 +12,7 @@ from typing import Final
 
 import zstandard
 
-from context_windows.messages.dictionary import DICTIONARY
+from context_node.state.messages.dictionary import DICTIONARY
 
 CHECKSUM_BYTES: Final = 4
 

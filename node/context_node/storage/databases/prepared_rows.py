@@ -12,10 +12,10 @@ from functools import partial
 from typing import NamedTuple
 
 from context_node._native import hash_words
+from context_node.state.messages.texts import message_text
 from context_node.state.search.words import iter_stems
 from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
-from context_windows.messages.texts import message_text
 
 UNPREPARED_BYTES_MAX = 64 << 10
 """Size of messages that a flush may prepare itself. That takes some 4 ms."""

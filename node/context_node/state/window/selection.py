@@ -1,6 +1,6 @@
 """Chooses the range of a window that an external compactor replaces.
 
-Invariants: the range is valid for a rewrite (`ranges`), contains nothing of the floor, and consists
+Invariants: the range is valid for a rewrite (`spans`), contains nothing of the floor, and consists
 of whole turns, oldest first. Only in the turn of the question are single units chosen. An earlier
 summary is part of the range, so that it is folded into the next one.
 """
@@ -8,10 +8,11 @@ summary is part of the range, so that it is folded into the next one.
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from context_node.state.window.spans import Spans
 from context_windows.compaction.plan import Plan, is_above_trigger, share
 from context_windows.window.blocks import has_blocks, without_blocks
 from context_windows.window.items import Item
-from context_windows.window.ranges import Range, Spans, merged, without
+from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.units import Analysis, Unit, link
 from context_windows.window.window import Window

@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, edited
-from context_windows.window.synthetic_items import ListItem, MarkerItem, marker_item
+from context_windows.window.ranges import Range
+from context_windows.window.synthetic_items import ListItem, MarkerItem, list_item, marker_item
 from context_windows.window.units import link, waiting_calls
-from context_windows.window.window import Window, joined, position_after
+from context_windows.window.window import Window, joined
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
@@ -80,6 +81,25 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
         while before and type(before[-1]) is MarkerItem:
             before.pop()
     return joined([*before, new, *items[position + bool(mine) :]]).items
+
+
+def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
+    """The items without the entries of these messages."""
+    new = []
+    for item in items:
+        entries = item.entries if type(item) is ListItem else ()
+        kept = [each for each in entries if not gone[0] <= each.seq <= gone[1]]
+        if len(kept) == len(entries):
+            new.append(item)
+        elif any(each.is_shown for each in kept):
+            new.append(list_item(tuple(kept)))
+    return new
+
+
+def position_after(items: Sequence[Item], seq: int) -> int:
+    """The position of the first item that is later than message `seq`; the end if none is."""
+    later = (at for at, item in enumerate(items) if item.seq > seq and type(item) is not MarkerItem)
+    return next(later, len(items))
 
 
 def _is_before(returned: Item, item: Item) -> bool:

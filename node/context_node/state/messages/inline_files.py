@@ -1,4 +1,4 @@
-"""Finds the files in the JSON of a request, before it is parsed.
+"""Finds the files in the JSON of a request before it is parsed, and writes them back as JSON.
 
     for found in find_files(body, rest_bytes_max):
         if found is not None:
@@ -7,17 +7,27 @@
 A file is long base64, wherever it stands: no format needs code of its own, and a parser never sees
 more than the rest. Whether a model gets it as a file or as text is decided later (`file_members`).
 
-Invariant: `file_stubs.written` gives back the same string. Other base64 is not found.
+Invariant: `written` gives back the same string. Other base64 is not found.
 """
 
 import re
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Generator, Iterator
+from codecs import getincrementaldecoder
+from collections.abc import Container, Generator, Iterable, Iterator
 from functools import cache
 from string import ascii_letters, digits
 from typing import Final, NamedTuple
 
-from context_windows.messages.file_stubs import BEGINNING_CHARS, TO_STANDARD, Spelling
+import msgspec
+
+from context_windows.messages.file_stubs import (
+    BEGINNING_CHARS,
+    STUB_CHARS,
+    TO_STANDARD,
+    Spelling,
+    Stub,
+    find_stubs,
+)
 from context_windows.messages.media import detect_mime
 
 MEDIA_CHARS_MIN: Final = 16 << 10
@@ -47,6 +57,11 @@ _WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHA
 _RUN = re.compile(rb"(?>[\w+/-]++|\\/|\\u002[bBfF])*+")
 _PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
 _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
+
+SLICE_BYTES: Final = 48 << 10
+"""Size of the content that is encoded in one step, in about 0.1 ms."""
+
+_TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")
 
 
 class InlineFile(NamedTuple):
@@ -79,6 +94,62 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
         file_bytes += end - start if file else 0
         position = max(end, dense + 1)
         probe = position + _PROBE_STEP
+
+
+def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
+    """The JSON in pieces: its stubs as in `find_stubs`, and the bytes around them."""
+    pieces: list[bytes | Stub] = []
+    end = 0
+    for start, stub in find_stubs(json, keys):
+        pieces += [json[end:start], stub]
+        end = start + STUB_CHARS
+    return [*pieces, json[end:]]
+
+
+class Speller:
+    """Writes a content as the inside of a JSON string, in slices, while its pieces arrive."""
+
+    def __init__(self, spelling: Spelling) -> None:
+        self._spelling = spelling
+        self._size = SLICE_BYTES - SLICE_BYTES % (spelling.line_chars // 4 * 3 or 3)
+        self._rest = b""
+        self._has_begun = False
+        self._decoder = getincrementaldecoder("utf-8")("replace")
+
+    def add(self, piece: bytes) -> Iterator[bytes]:
+        """The slices that this piece completes."""
+        start = self._size - len(self._rest)
+        self._rest += piece[:start]
+        while len(self._rest) == self._size:
+            yield self._written(self._rest)
+            self._rest, start = piece[start : start + self._size], start + self._size
+
+    def end(self) -> bytes:
+        """The last slice; it may be empty."""
+        return self._written(self._rest) if self._rest else b""
+
+    def _written(self, content: bytes) -> bytes:
+        is_url_safe, is_padded, line_chars, has_returns, is_text = self._spelling
+        if is_text:
+            return msgspec.json.encode(self._decoder.decode(content))[1:-1]
+        text = b2a_base64(content, newline=False)
+        if is_url_safe:
+            text = text.translate(_TO_URL_SAFE)
+        if not is_padded:
+            text = text.rstrip(b"=")
+        if line_chars:
+            lines = [text[at : at + line_chars] for at in range(0, len(text), line_chars)]
+            text = (rb"\r\n" if has_returns else rb"\n").join([b""] * self._has_begun + lines)
+            self._has_begun = True
+        return text
+
+
+def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
+    """The slices of a `Speller` for all pieces of a content."""
+    speller = Speller(spelling)
+    for piece in content:
+        yield from speller.add(piece)
+    yield speller.end()
 
 
 def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:

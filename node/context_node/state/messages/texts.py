@@ -10,14 +10,15 @@ erasure of another message would have to remove (H8).
 """
 
 import re
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from context_windows.messages.binary import INPUT_FIELDS
-from context_windows.messages.file_stubs import with_notes
-from context_windows.messages.outputs import MEDIA_TEXT, split_media, text_and_media
+from context_windows.messages.file_stubs import find_stubs, with_notes
+from context_windows.messages.media import text_in
+from context_windows.messages.outputs import MEDIA_TEXT, contents, split_media, text_and_media
 from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
@@ -32,9 +33,11 @@ from context_windows.messages.parts import (
     TEXT,
     UNSEEN,
     Piece,
+    encode_json,
     part_kind,
     read_part,
     summary_provider,
+    to_pieces,
 )
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
@@ -137,6 +140,40 @@ def plain_text(message: Message, *, is_detailed: bool = False) -> str:
         elif kind == MEDIA or (kind == OTHER and is_detailed):
             lines.append(f"[{piece.part['type'] if is_detailed else 'file'}]")
     return with_notes("\n".join(lines).strip())
+
+
+def waits_for_approval(part: Mapping[str, Any]) -> bool:
+    """Whether a person must still approve the call of a UI part."""
+    return part.get("state") == "approval-requested"
+
+
+def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
+    """The digests of the stubs whose base64 a model would read as text, and those of the files of
+    text, whose content it reads."""
+    texts: list[Any] = []
+    files: list[str] = []
+    for piece in to_pieces(message):
+        texts += [piece.call_id, piece.name, piece.value if piece.kind == CALL else None]
+        for each in _contents(piece):
+            texts.append(each.text)
+            if each.kind == MEDIA and each.media:
+                files.append(text_in(each.media))
+            elif each.kind == OTHER and each.part["type"] == "document":
+                texts.append(each.part)
+    return _digests(texts), _digests(files)
+
+
+def _contents(piece: Piece) -> list[Piece]:
+    if piece.kind != RESULT:
+        return [piece]
+    if piece.part.get("providerExecuted"):
+        return []  # It goes back to its provider as it came.
+    found = contents(piece)
+    return [msgspec.structs.replace(piece, text=found)] if isinstance(found, str) else found
+
+
+def _digests(values: list[Any]) -> set[bytes]:
+    return {stub.digest for _, stub in find_stubs(encode_json(values))}
 
 
 def _text(piece: Piece) -> str:

@@ -1,0 +1,64 @@
+"""Replaces the stubs of files by references, and references by stubs.
+
+A reference is the path of a file, `/v1/contexts/{id}/files/{sha256}`. Pages give one, and appends
+take one, only as the whole value of a member that is meant for a file. So a text is never mistaken
+for a reference, and a message that was read with references can be appended without loss.
+"""
+
+import re
+from collections.abc import Container
+from typing import Any
+
+import msgspec
+
+from context_windows.messages.file_members import (
+    LINK_FIELDS,
+    URL_FIELDS,
+    Member,
+    file_members,
+    stub_in,
+)
+from context_windows.messages.file_stubs import Stub, inline_bytes, without_keys
+from context_windows.messages.parts import encode_json
+from context_windows.messages.shapes import FormatError
+
+_REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
+
+
+def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
+    """JSON with messages, without these keys. With a context's id, references replace the stubs in
+    `file_members`. The other stubs stay, for their contents."""
+    json = without_keys(json, keys)
+    if references_to is None or not inline_bytes(json, keys):
+        return json
+    messages = msgspec.json.decode(json)
+    for holder, name in file_members(messages):
+        stub = stub_in(holder[name])
+        if stub is not None and stub.key in keys and not _is_link(holder, name):
+            holder[name] = f"/v1/contexts/{references_to}/files/{stub.digest.hex()}"
+    return encode_json(messages)
+
+
+def find_references(messages: Any) -> list[tuple[Member, bytes]]:
+    """The references in `file_members`, each with its digest. Raises `FormatError` for one in a
+    place that cannot have the content."""
+    found = []
+    for holder, name in file_members(messages):
+        if match := _REFERENCE.fullmatch(holder[name]):
+            if _is_link(holder, name):
+                raise FormatError(
+                    f"A provider cannot load the reference in {name}; put it where this format has"
+                    " the base64 of a file."
+                )
+            found.append(((holder, name), bytes.fromhex(match[1])))
+    return found
+
+
+def _is_link(holder: dict[str, Any], name: str) -> bool:
+    return name in LINK_FIELDS or holder.get("type") == "url"
+
+
+def put_stub(member: Member, stub: Stub, media_type: str) -> None:
+    """Replace a reference by the stub of its file."""
+    holder, name = member
+    holder[name] = f"data:{media_type};base64,{stub.text}" if name in URL_FIELDS else stub.text

@@ -1,0 +1,100 @@
+"""Writes the messages of a history in the format of an SDK, each with the message it comes from."""
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from context_windows.formats.acceptance import HISTORY
+from context_windows.formats.arrangement import Target, arrange
+from context_windows.formats.omissions import Omissions
+from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
+from context_windows.formats.turns import Arrangement, Seam, Turn
+from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
+from context_windows.messages.shapes import FormatError, Message
+
+
+class Traced(NamedTuple):
+    """A message in the format of an SDK."""
+
+    origin: Message
+    """The stored message that it comes from; the first one if several became one."""
+    message: Any
+
+
+def write_history(messages: Sequence[Message], format: str) -> list[Any]:
+    """The messages as their clients wrote them. One that came in another format is derived: it may
+    become several, and several may become one. An erased one becomes none."""
+    return [each.message for each in trace_history(messages, format)]
+
+
+def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
+    """`write_history`, with the origin of each message."""
+    if format == PARTS:
+        return [Traced(message, message) for message in messages]
+    messages = [message for message in messages if not message.get("erased")]
+    found = [Traced(message, shown_original(message, format)) for message in messages]
+    if all(each.message is not None for each in found):
+        return found
+    target = Target(HISTORY, tool_names=_tool_names(messages))
+    written: list[Traced] = []
+    names = Seam().names  # Ids stay unique across the groups.
+    for is_foreign, run in groupby(found, lambda each: each.message is None):
+        if is_foreign:
+            arranged = arrange([each.origin for each in run], target, Seam(), Omissions())
+            for turns in _by_message(arranged.turns):
+                seam = Seam()
+                seam.names = names
+                written += _derived(Arrangement(turns, seam), format)
+                names = seam.names
+        else:
+            written += run
+    return written
+
+
+def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
+    """The names of the called tools by call id."""
+    pieces = (piece for message in messages for piece in to_pieces(message))
+    return {piece.call_id: piece.name for piece in pieces if piece.kind == CALL}
+
+
+def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
+    """The turns in groups. The steps of one message stay together."""
+    group: list[Turn] = []
+    for turn in turns:
+        if group and _said(group[-1])[-1].message is not _said(turn)[0].message:
+            yield group
+            group = []
+        group.append(turn)
+    if group:
+        yield group
+
+
+def _said(turn: Turn) -> list[Piece]:
+    return turn.pieces or turn.calls
+
+
+def _derived(arranged: Arrangement, format: str) -> Iterator[Traced]:
+    """One group of turns in the format. Results have their own origins."""
+    speaker = _said(arranged.turns[0])[0].message
+    results = [result for turn in arranged.turns for result in turn.results]
+    body = find_dialect(format).build_body(arranged, HISTORY, Omissions())
+    for message in body[LISTS.get(format, "messages")]:
+        origin = speaker
+        if format == "ai-sdk":  # A UI message has its results and its metadata inside.
+            if origin["metadata"]:
+                message.setdefault("metadata", origin["metadata"])
+        elif results and (call_id := _answered_call(message, format)) is not None:
+            result = next((each for each in results if each.call_id == call_id), results[0])
+            origin = result.message
+            results = [each for each in results if each is not result]
+        yield Traced(origin, message)
+
+
+def _answered_call(message: dict[str, Any], format: str) -> str | None:
+    """The id of the call, if the message begins with a result."""
+    try:
+        role, parts = DIALECTS[format].parse_message(message)
+    except FormatError:
+        return None
+    pieces = to_pieces({"seq": None, "role": role, "parts": parts, "metadata": {}})
+    return pieces[0].call_id if pieces and pieces[0].kind == RESULT else None

@@ -1,0 +1,219 @@
+"""Checks which ranges of messages a rewrite may replace.
+
+Invariants: a valid range splits no unit and no summary and contains no waiting call; the range that
+an error suggests is valid. A check costs a bounded number of passes over the window.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from context_windows.errors import Unprocessable
+from context_windows.window.items import Item
+from context_windows.window.ranges import Range
+from context_windows.window.units import Links, Unit
+
+_ROUNDS_MAX = 64
+"""Maximum number of passes in which a range grows or shrinks until it is valid."""
+
+_EDGES_MAX = 12
+"""Number of cut positions after which the search for pieces of a range ends."""
+
+
+class _Span(msgspec.Struct, eq=False):
+    """The seqs of a body unit: all are within [`first`, `last`], and each of `members` is a range
+    of them."""
+
+    first: int
+    last: int
+    members: list[Range]
+    unit: Unit
+
+    def is_inside(self, first: int, last: int) -> bool:
+        return first <= self.first and self.last <= last
+
+    def is_split(self, first: int, last: int) -> bool:
+        """Whether the range contains some members of the unit but not all."""
+        if self.is_inside(first, last) or self.first > last or self.last < first:
+            return False
+        return any(low <= last and high >= first for low, high in self.members)
+
+
+class Spans(msgspec.Struct, eq=False):
+    """The body units of a window as spans of seqs. The pinned prefix is left out, because it stays
+    in every replacement. `last_seq` is the newest seq of the history."""
+
+    spans: list[_Span]
+    last_seq: int
+
+    @classmethod
+    def of(cls, items: Sequence[Item], links: Links, last_seq: int) -> "Spans":
+        """The spans of the items of a window."""
+        spans = []
+        for unit in links.units:
+            if not unit.in_prefix:
+                members = [
+                    (items[position].seq, items[position].to_seq) for position in unit.positions
+                ]
+                first, last = min(low for low, _ in members), max(high for _, high in members)
+                spans.append(_Span(first, last, members, unit))
+        return cls(spans, last_seq)
+
+    def positions_inside(self, first: int, last: int) -> set[int]:
+        """The positions of the items that a replacement of the range removes."""
+        return {
+            position
+            for span in self.spans
+            if span.is_inside(first, last)
+            for position in span.unit.positions
+        }
+
+    def check_bounds(self, first: int, last: int) -> None:
+        """Check that the range lies in the history. Raises `Unprocessable` with the nearest valid
+        range."""
+        if 1 <= first <= last <= self.last_seq:
+            return
+        low, high = (min(max(1, seq), self.last_seq) for seq in sorted((first, last)))
+        nearest = self._nearest(low, high)
+        raise Unprocessable(
+            f"covers must be a range of the history, with 1 <= from <= to <= {self.last_seq};"
+            f" got [{first}, {last}]{_hint(nearest)}.",
+            field="covers",
+            nearest=nearest,
+        )
+
+    def check(self, first: int, last: int) -> None:
+        """Check that the range splits nothing and contains no waiting call. Raises `Unprocessable`
+        with the nearest valid range."""
+        problem = self._problem(first, last)
+        if problem is not None:
+            nearest = self._nearest(first, last)
+            raise Unprocessable(
+                f"covers [{first}, {last}] {problem}{_hint(nearest)}.",
+                field="covers",
+                nearest=nearest,
+            )
+
+    def check_through(self, through: int) -> None:
+        """Check that the messages up to `through` are whole units. Raises `Unprocessable` with the
+        nearest valid seq."""
+        if not 0 <= through <= self.last_seq:
+            raise Unprocessable(
+                f"through_seq must be from 0 to {self.last_seq}, not {through}.",
+                field="through_seq",
+                nearest=self._nearest_through(min(max(through, 0), self.last_seq)),
+            )
+        if any(span.is_split(1, through) for span in self.spans):
+            nearest = self._nearest_through(through)
+            raise Unprocessable(
+                f"through_seq {through} would split messages that belong together; use {nearest}.",
+                field="through_seq",
+                nearest=nearest,
+            )
+
+    def _problem(self, first: int, last: int) -> str | None:
+        for span in self.spans:
+            if span.is_split(first, last):
+                is_summary = span.unit.summary and len(span.members) == 1
+                what = "an earlier summary" if is_summary else "messages that belong together"
+                return f"would split {what}: [{span.first}, {span.last}]"
+            if span.unit.waiting and span.is_inside(first, last):
+                return (
+                    "holds a call that still waits for its result, or the open message:"
+                    f" [{span.first}, {span.last}]"
+                )
+        return None
+
+    def _nearest(self, first: int, last: int) -> list[int] | None:
+        """The valid range with the fewest seqs added or removed. Prefers moved ends; otherwise
+        takes a piece of the range between units that must stay. None if there is no valid range."""
+        found = [
+            self._adjusted(first, last, grow_left=grow_left, grow_right=grow_right)
+            for grow_left in (True, False)
+            for grow_right in (True, False)
+        ]
+        working = [each for each in found if self.is_valid(*each)] or [
+            each for each in self._pieces(first, last) if self.is_valid(*each)
+        ]
+        if not working:
+            return None
+        # At the same distance take the smaller range: at worst it leaves messages in the window
+        # that the summary contains too.
+        low, high = min(
+            working,
+            key=lambda each: (abs(each[0] - first) + abs(each[1] - last), each[1] - each[0], each),
+        )
+        return [low, high]
+
+    def is_valid(self, first: int, last: int) -> bool:
+        """Whether a rewrite may replace this range."""
+        return 1 <= first <= last <= self.last_seq and self._problem(first, last) is None
+
+    def _pieces(self, first: int, last: int) -> list[Range]:
+        edges = {first, last + 1}
+        for span in self.spans:
+            for low, high in span.members:
+                edges.update(edge for edge in (low, high + 1) if first < edge <= last)
+            if len(edges) > _EDGES_MAX:
+                break
+        return [(low, high - 1) for low in edges for high in edges if low < high]
+
+    def _adjusted(self, first: int, last: int, *, grow_left: bool, grow_right: bool) -> Range:
+        """Move the ends until no unit is split: outwards to include units, or inwards to exclude
+        them. Waiting units are always excluded."""
+        low, high = first, last
+        for _ in range(_ROUNDS_MAX):
+            before = (low, high)
+            for span in self.spans:
+                waits = span.unit.waiting
+                if low > high or not (
+                    span.is_split(low, high) or (waits and span.is_inside(low, high))
+                ):
+                    continue
+                if span.first < low and span.last > high:
+                    # The unit has members before, inside and after the range.
+                    inner = [
+                        member for member in span.members if member[0] <= high and member[1] >= low
+                    ]
+                    if grow_left and grow_right and not waits:
+                        low, high = span.first, span.last
+                    elif grow_left:
+                        high = min(start for start, _ in inner) - 1
+                    else:
+                        low = max(end for _, end in inner) + 1
+                elif span.first < low:
+                    low = span.first if grow_left and not waits else span.last + 1
+                elif span.last > high:
+                    high = span.last if grow_right and not waits else span.first - 1
+                elif span.first - low < high - span.last:
+                    low = span.last + 1
+                else:
+                    high = span.first - 1
+            if (low, high) == before:
+                break
+        return low, high
+
+    def _nearest_through(self, through: int) -> int:
+        """The nearest seq at which no unit is split. 0 is always valid."""
+        low = high = through
+        for _ in range(_ROUNDS_MAX):
+            touched = [span for span in self.spans if span.is_split(1, low)]
+            if not touched:
+                break
+            low = min(span.first for span in touched) - 1
+        else:
+            low = 0
+        for _ in range(_ROUNDS_MAX):
+            touched = [span for span in self.spans if span.is_split(1, high)]
+            if not touched:
+                return low if through - low <= high - through else high
+            high = max(span.last for span in touched)
+        return low
+
+
+def _hint(nearest: list[int] | None) -> str:
+    return (
+        f"; the nearest valid range is [{nearest[0]}, {nearest[1]}]"
+        if nearest
+        else "; there is no valid range near it"
+    )
