@@ -27,7 +27,7 @@ from context_node.http.schema.parsing import read_message
 from context_node.state.api.errors import TooLarge
 from context_node.state.api.results import ErrorResult
 from context_node.state.shard.commands import AppendMessages, Defaults
-from context_windows.errors import ApiError
+from context_windows.errors import WindowError
 from context_windows.formats import FORMATS
 from context_windows.preparation.costs import prepare_all
 from recordings import HOW_TO_GET, Exchange, Json, read_exchanges
@@ -76,7 +76,7 @@ class Replay:
                 read = [
                     read_message(msgspec.Raw(body), format, "messages[0]", len(body), HttpLimits())
                 ]
-            except ApiError as error:
+            except WindowError as error:
                 return Outcome(
                     TOO_LARGE if isinstance(error, TooLarge) else REFUSED, detail=str(error)
                 )

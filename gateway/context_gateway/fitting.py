@@ -17,11 +17,11 @@ from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.settings import Settings
 from context_windows import (
     UNLIMITED,
-    ApiError,
+    BudgetTooSmallError,
     Cache,
     FittedWindow,
     StrategyConfig,
-    Unprocessable,
+    WindowError,
     fit,
 )
 from contextstore import Unavailable
@@ -43,7 +43,7 @@ _OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_rat
 
 
 class Fitter:
-    """Fits histories by the gateway's policy. Methods raise the gateway's `ApiError`."""
+    """Fits histories by the gateway's policy. Methods raise the gateway's `WindowError`."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -89,9 +89,9 @@ class Fitter:
         given = {**given, "budget": given.get("budget") or UNLIMITED}
         try:
             return await in_thread(partial(self._window, history, given))
-        except Unprocessable:
+        except BudgetTooSmallError:
             raise Overflow("Shorten the instructions or the tools.", None) from None
-        except ApiError as error:
+        except WindowError as error:
             raise invalid(error.message) from None
 
     def _window(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:

@@ -13,7 +13,7 @@ import pytest
 
 from context_node.service import history as node_history
 from context_node.service.streams import subscriptions
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Unavailable
+from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, Unavailable
 from context_node.state.api.requests import (
     Append,
     ChooseBranch,
@@ -23,7 +23,6 @@ from context_node.state.api.requests import (
     PutContext,
     ReadWindow,
 )
-from context_windows.errors import ApiError
 from support.api.cluster_calls import call
 from support.api.service_calls import append, message
 from support.archive import archive_rows

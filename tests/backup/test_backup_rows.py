@@ -16,12 +16,12 @@ from context_node.jobs.backup.creation import Creation
 from context_node.jobs.backup.errors import BackupFailed
 from context_node.jobs.backup.layers import read_policies
 from context_node.jobs.backup.pages import ArchivedQuery, Query, RowsQuery
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PutContext, PutPolicy
 from context_node.state.shard.cluster_state import ClusterState
 from context_node.storage.databases.packing import unpack
 from context_node.storage.databases.rows import MachineRecord
 from context_node.storage.databases.tables import SCHEMA
-from context_windows.errors import ApiError
 from support.api.service_calls import append, message
 from support.archive.archived_nodes import archived_node
 from support.archive.postgres import postgres_server

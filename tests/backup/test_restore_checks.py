@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from context_node.jobs.backup.resharding import plan_restore
 from context_node.jobs.backup.row_checks import check_rewrite, parse_record, read_message
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Compact, Fork, PutContext, Usage
 from context_node.state.shard.audit import NO_ACTOR
 from context_node.state.shard.loads import Completion, LoadPart
 from context_node.state.shard.message_ids import is_id_digest
 from context_node.storage.databases.packing import pack, unpack
-from context_windows.errors import ApiError
 from support.api.service_calls import append, list_ids, message
 from support.backups.backed_up_nodes import back_up
 from support.backups.restored_nodes import folder, random_step

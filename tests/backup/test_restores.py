@@ -13,7 +13,7 @@ from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import plan_restore, restore_id
 from context_node.service.transfer import backups
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import (
     Append,
     PolicyChoice,
@@ -23,7 +23,6 @@ from context_node.state.api.requests import (
 )
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.loads import EndRestore, LoadPart
-from context_windows.errors import Unprocessable
 from support.api.service_calls import append, list_ids, message
 from support.backups.backed_up_nodes import back_up
 from support.backups.restored_nodes import (

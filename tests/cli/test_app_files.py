@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from context_windows.errors import InvalidFile
+from context_windows.errors import InvalidFileError
 from context_windows.exports.files import Conversation, ConversationFile, open_conversations
 from context_windows.formats.usage import read_usage
 
@@ -409,7 +409,7 @@ def test_the_log_of_an_unknown_app_is_refused_by_name(tmp_path: Path, text: str)
     (tmp_path / "other.log").write_text(text)
 
     with (
-        pytest.raises(InvalidFile, match=r"(?s)other\.log: .*formats are read.*Claude Code"),
+        pytest.raises(InvalidFileError, match=r"(?s)other\.log: .*formats are read.*Claude Code"),
         open_conversations(str(tmp_path / "other.log")) as file,
     ):
         file.next()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from context_windows.errors import InvalidFile
+from context_windows.errors import InvalidFileError
 from context_windows.exports import files
 from context_windows.exports.files import (
     Conversation,
@@ -226,7 +226,7 @@ def test_an_invalid_conversation_has_a_problem(text: bytes, said: str) -> None:
     ids=["csv", "pdf", "lines", "object", "cut-array", "zip", "cut-zip"],
 )
 def test_another_file_gets_one_error(content: bytes) -> None:
-    with pytest.raises(InvalidFile, match=r"(?s)nothing was done.*ShareGPT"):
+    with pytest.raises(InvalidFileError, match=r"(?s)nothing was done.*ShareGPT"):
         read_all(content)
 
 
@@ -258,7 +258,7 @@ def test_a_line_that_is_too_long_is_reported_and_skipped(monkeypatch: pytest.Mon
 
 def test_a_missing_file_is_reported_without_a_traceback() -> None:
     with (
-        pytest.raises(InvalidFile, match="cannot be read: No such file"),
+        pytest.raises(InvalidFileError, match="cannot be read: No such file"),
         open_conversations("nowhere.jsonl"),
     ):
         pass

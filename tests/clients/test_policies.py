@@ -20,7 +20,7 @@ import pytest
 
 from context_windows.compaction import strategies
 from context_windows.compaction.compactors import COMPACTORS
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 from contextstore.policies import SIMPLE_STRATEGIES, Policy, PolicyRef
 from support.clients.typescript_client import CLIENT, build_client
 from support.machine.missing import skip_outside_ci
@@ -73,7 +73,7 @@ def by_strategy(union: Any) -> dict[str, Any]:
 def find_error(strategy: str, config: dict[str, Any]) -> str:
     try:
         strategies.parse_strategy(strategy, config)
-    except InvalidPolicy as error:
+    except InvalidPolicyError as error:
         return str(error)
     return ""
 

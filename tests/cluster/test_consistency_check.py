@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append
 from context_node.state.shard import commands
 from context_node.state.shard.commands import NEWEST, Compare, Rules, Tombstone
@@ -16,7 +17,6 @@ from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import connect
 from context_windows.compaction.strategies import REVISION
-from context_windows.errors import ApiError
 from support.api.service_calls import append, message
 from support.disks.stored_text import change_messages
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until

@@ -20,9 +20,8 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.http.app import build_app
 from context_node.http.responses import error_response
 from context_node.http.server import HttpServer, serve
-from context_node.state.api.errors import OutcomeUnknown, Overloaded, Unavailable
+from context_node.state.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
 from context_node.state.api.requests import PutPolicy
-from context_windows.errors import ApiError
 from support.api.service_calls import append, history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS, NodeLife, run

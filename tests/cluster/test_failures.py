@@ -14,10 +14,9 @@ from context_node.cluster.nodes.rpc import RAFT
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import MessageKind, peek_message
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable
 from context_node.state.api.requests import Append
 from context_node.storage.errors import DiskFull
-from context_windows.errors import ApiError
 from support.api.service_calls import append, everything, history, message, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS, NodeLife, run

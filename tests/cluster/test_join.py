@@ -9,10 +9,9 @@ import pytest
 
 from context_node.base.config.settings import ClusterOptions
 from context_node.cluster.nodes.membership import StoreRemoved
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import PutPolicy
 from context_node.storage.errors import StorageFailed
-from context_windows.errors import Unprocessable
 from support.api.service_calls import append, history, message_texts
 from support.machine.ports import free_port
 from support.nodes.clusters import SECRET, TestCluster, cluster_admin, until

@@ -14,8 +14,8 @@ from context_node.cluster.nodes.heartbeat import Pauses
 from context_node.cluster.replication.leadership_log import Leaderships, Loss
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.raft import Role
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append
-from context_windows.errors import ApiError
 from support.api.service_calls import message
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import NodeLife, run

@@ -16,8 +16,8 @@ from context_node.cluster.nodes import rpc
 from context_node.cluster.nodes.rpc import REPORT, Report, ReportedShard
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.cluster.transport.mesh import Transport
+from context_node.state.api.errors import ApiError
 from context_node.state.shard.cluster_state import MarkNode, RegisterNode
-from context_windows.errors import ApiError
 from support.api.service_calls import append
 from support.nodes.clusters import SECRET, TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import NodeLife, run

@@ -9,7 +9,7 @@ import pytest
 from context_node.cluster.nodes.rpc import ReportedShard
 from context_node.cluster.replication.shards import host_node, replica_id_on
 from context_node.control.placement.shard_ids import shard_for
-from context_windows.errors import Unprocessable
+from context_node.state.api.errors import Unprocessable
 from support.api.service_calls import history, message_texts
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import SHARDS, run

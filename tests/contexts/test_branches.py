@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from context_node.jobs.backup.row_checks import parse_record
+from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.checks import window_basis
 from context_node.state.shard.branches import Tree, seqs_in
 from context_node.state.shard.commands import SwitchBranch
 from context_node.state.shard.context import encode_record, read_record
-from context_windows.errors import Unprocessable
 from context_windows.window.items import message_items
 from support.contexts.window_messages import RULES, assistant, call, result, system, user
 from support.disks.stored_shard import StoredShard, error, fill

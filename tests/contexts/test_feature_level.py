@@ -3,6 +3,7 @@ understands it, and it never falls."""
 
 import pytest
 
+from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.cluster_state import (
     ClusterState,
     MarkNode,
@@ -17,7 +18,6 @@ from context_node.state.shard.commands import (
     Rules,
     command_revision,
 )
-from context_windows.errors import Unprocessable
 
 
 def registered(*revisions: int) -> ClusterState:

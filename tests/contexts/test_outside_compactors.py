@@ -9,7 +9,7 @@ from context_node.state.shard.compactor_runs import GIVE_UP_FAILURES, HOUR_MS, L
 from context_node.state.shard.context import Context
 from context_node.state.window.selection import Choice, choose_range
 from context_windows.compaction.strategies import parse_strategy
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 from context_windows.window.synthetic_items import ListItem
 from context_windows.window.units import analyse
 from support.contexts.random_commands import Step, logs, perform
@@ -248,7 +248,7 @@ class TestRuns:
 def test_an_invalid_configuration_names_its_field(
     strategy: str, config: dict[str, object], field: str
 ) -> None:
-    with pytest.raises(InvalidPolicy) as refused:
+    with pytest.raises(InvalidPolicyError) as refused:
         parse_strategy(strategy, config)
     assert refused.value.details["field"] == field
 
@@ -259,5 +259,5 @@ def test_an_invalid_configuration_lists_the_valid_names() -> None:
         ({"api": "Anthropic"}, "Invalid enum value 'Anthropic'; valid: openai, anthropic."),
         ({"api_key": "x"}, "unknown field `api_key`; valid: .*endpoint, model, api, key, prompt"),
     ):
-        with pytest.raises(InvalidPolicy, match=text):
+        with pytest.raises(InvalidPolicyError, match=text):
             parse_strategy("summarize", {**config, **more})

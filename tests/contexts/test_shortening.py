@@ -9,7 +9,7 @@ import pytest
 from context_node.service.preparation import _recount
 from context_windows import tokens
 from context_windows.compaction.strategies import parse_strategy
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 from context_windows.messages.cuts import all_cuts, cut_part
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.new_messages import NewMessage
@@ -394,7 +394,7 @@ def test_a_limit_does_not_count_the_first_messages() -> None:
 
 @pytest.mark.parametrize("value", [-1, 101, "1", True])
 def test_an_invalid_keep_first_is_refused(value: object) -> None:
-    with pytest.raises(InvalidPolicy, match=r"config\.keep_first"):
+    with pytest.raises(InvalidPolicyError, match=r"config\.keep_first"):
         parse_strategy("agent", {"keep_first": value})
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from context_windows.compaction.strategies import STRATEGY_NAMES, parse_strategy
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 
 
 def test_a_policy_resource_can_name_every_strategy() -> None:
@@ -30,12 +30,12 @@ def test_a_policy_resource_can_name_every_strategy() -> None:
     ],
 )
 def test_the_error_for_a_former_strategy_says_what_to_write(name: str, advice: str) -> None:
-    with pytest.raises(InvalidPolicy, match=advice):
+    with pytest.raises(InvalidPolicyError, match=advice):
         parse_strategy(name, {})
 
 
 def test_the_error_for_a_wrong_option_lists_its_fields() -> None:
-    with pytest.raises(InvalidPolicy, match="valid: an object with kinds, keep_last"):
+    with pytest.raises(InvalidPolicyError, match="valid: an object with kinds, keep_last"):
         parse_strategy("last_n", {"skip_parts": True})
 
 
@@ -98,7 +98,7 @@ class TestParsing:
     def test_s1_an_invalid_config_is_refused_with_the_path_of_the_field(
         self, name: str, config: dict[str, Any], field: str
     ) -> None:
-        with pytest.raises(InvalidPolicy) as caught:
+        with pytest.raises(InvalidPolicyError) as caught:
             parse_strategy(name, config)
         assert caught.value.details["field"] == field, caught.value.message
 
@@ -141,5 +141,5 @@ class TestParsing:
     ) -> None:
         try:
             parse_strategy(name, config)
-        except InvalidPolicy as error:
+        except InvalidPolicyError as error:
             assert error.message and error.details["field"]

@@ -13,8 +13,8 @@ from context_node.jobs.backup.layers import read_batches, read_rows
 from context_node.jobs.backup.offline.survivors import open_survivors
 from context_node.jobs.backup.pages import Origin
 from context_node.jobs.backup.resharding import plan_restore, restore_id
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.requests import Fork
-from context_windows.errors import Unprocessable
 from support.api.service_calls import append
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore

@@ -10,6 +10,7 @@ import pytest
 from context_node.admission.fair_queue import Lane
 from context_node.base.config.settings import HttpLimits
 from context_node.state.api.errors import (
+    ApiError,
     FileNotFound,
     StorageLimitExceeded,
     Unavailable,
@@ -18,7 +19,6 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Fork
 from context_node.state.shard.file_state import CHUNK_BYTES
-from context_windows.errors import ApiError
 from support.api.service_calls import append
 from support.disks.stored_text import files_with
 from support.files.stored_files import (

@@ -7,8 +7,8 @@ import pytest
 
 from context_node.base.config.settings import HttpLimits
 from context_node.http.schema.parsing import new_message, read_message
+from context_node.state.api.errors import InvalidRequest
 from context_windows import formats
-from context_windows.errors import InvalidRequest
 from context_windows.preparation.new_messages import MessageBody, parse_message, text_message
 from support.nodes.in_process import http_api
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from context_node.http import compression
 from context_node.http.schema import parsing
-from context_windows.errors import InvalidRequest
+from context_node.state.api.errors import InvalidRequest
 from support.machine.effort import examples
 
 ANYTHING = msgspec.json.Decoder(Any)

@@ -22,8 +22,7 @@ from context_node.base.security.api_keys import KeyRing, keys_from_environment
 from context_node.base.telemetry.logs import ConsoleFormatter, JsonFormatter
 from context_node.cluster.replication.shards import NotShardLeader
 from context_node.http import responses, server
-from context_node.state.api.errors import Overloaded, Unavailable, VersionConflict
-from context_windows.errors import ApiError
+from context_node.state.api.errors import ApiError, Overloaded, Unavailable, VersionConflict
 from support.api.controlled_service import ControlledService
 from support.api.http_api import Response
 from support.machine.waiting import until

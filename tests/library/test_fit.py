@@ -14,12 +14,13 @@ from typing import Any
 import pytest
 
 from context_windows import (
+    BudgetTooSmallError,
     Cache,
     FittedWindow,
     FitWarning,
-    InvalidPolicy,
-    InvalidRequest,
-    Unprocessable,
+    InvalidInputError,
+    InvalidPolicyError,
+    WindowError,
     convert,
     count,
     fit,
@@ -255,9 +256,9 @@ def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
         fit([HELLO, {"role": "ai", "content": "Hi"}], model=MODEL)
     with pytest.warns(FitWarning, match=r"messages\[1\] has a token_count of 0"):
         fit([{**HELLO, "token_count": None}, {**HELLO, "token_count": 0}], model=MODEL)
-    with pytest.raises(InvalidRequest, match="is bytes; decode it"):
+    with pytest.raises(InvalidInputError, match="is bytes; decode it"):
         fit([{**HELLO, "content": b"Hello"}], model=MODEL)
-    with pytest.raises(InvalidRequest, match="is of type tuple"):
+    with pytest.raises(InvalidInputError, match="is of type tuple"):
         fit([("user", "Hello")], model=MODEL)
 
 
@@ -320,29 +321,38 @@ def nested(depth: int) -> Json:
     ids=lambda _: "",
 )
 def test_an_error_names_the_invalid_message(message: Any) -> None:
-    with pytest.raises(InvalidRequest, match=r"^messages\[2\]") as raised:
+    with pytest.raises(InvalidInputError, match=r"^messages\[2\]") as raised:
         fit([HELLO, HELLO, message, HELLO], model=MODEL)
     assert raised.value.details["field"].startswith("messages[2]")
+
+
+@pytest.mark.parametrize("error", [InvalidInputError, InvalidPolicyError, BudgetTooSmallError])
+def test_an_error_of_the_caller_is_a_window_error_and_a_value_error(error: type[Exception]) -> None:
+    assert issubclass(error, WindowError) and issubclass(error, ValueError)
 
 
 @pytest.mark.parametrize(
     ("arguments", "error", "advice"),
     [
-        ({"messages": HELLO}, InvalidRequest, "must be a list"),
-        ({"messages": "Hello"}, InvalidRequest, "must be a list"),
-        ({"model": "our-own"}, InvalidRequest, "give a budget"),
-        ({"budget": 0}, InvalidRequest, "budget: expected int >= 1"),
-        ({"budget": "32k"}, InvalidRequest, "budget: expected"),
-        ({"format": "claude"}, InvalidRequest, "one of openai"),
-        ({"tokenizer": "gpt2"}, InvalidRequest, "one of o200k_base"),
-        ({"trigger_ratio": 0.5, "target_ratio": 0.6}, InvalidRequest, "must be below"),
-        ({"tools": [{"name": 7}]}, InvalidRequest, r"tools\[0\]"),
-        ({"instructions": [{"type": "image"}]}, InvalidRequest, "text block"),
-        ({"instructions": "word " * 200, "budget": 100}, Unprocessable, "raise the budget"),
-        ({"policy": "newest"}, InvalidPolicy, "use one of agent"),
-        ({"policy": "summarize"}, InvalidPolicy, "only a store"),
-        ({"policy": {"strategy": "last_n", "config": {"limits": 3}}}, InvalidPolicy, "valid: "),
-        ({"policy": {"strategy": "last_n", "recall": {}}}, InvalidRequest, "policy.recall"),
+        ({"messages": HELLO}, InvalidInputError, "must be a list"),
+        ({"messages": "Hello"}, InvalidInputError, "must be a list"),
+        ({"model": "our-own"}, InvalidInputError, "give a budget"),
+        ({"budget": 0}, InvalidInputError, "budget: expected int >= 1"),
+        ({"budget": "32k"}, InvalidInputError, "budget: expected"),
+        ({"format": "claude"}, InvalidInputError, "one of openai"),
+        ({"tokenizer": "gpt2"}, InvalidInputError, "one of o200k_base"),
+        ({"trigger_ratio": 0.5, "target_ratio": 0.6}, InvalidInputError, "must be below"),
+        ({"tools": [{"name": 7}]}, InvalidInputError, r"tools\[0\]"),
+        ({"instructions": [{"type": "image"}]}, InvalidInputError, "text block"),
+        ({"instructions": "word " * 200, "budget": 100}, BudgetTooSmallError, "raise the budget"),
+        ({"policy": "newest"}, InvalidPolicyError, "use one of agent"),
+        ({"policy": "summarize"}, InvalidPolicyError, "only a store"),
+        (
+            {"policy": {"strategy": "last_n", "config": {"limits": 3}}},
+            InvalidPolicyError,
+            "valid: ",
+        ),
+        ({"policy": {"strategy": "last_n", "recall": {}}}, InvalidInputError, "policy.recall"),
     ],
 )
 def test_an_error_says_what_to_do(arguments: Json, error: type[Exception], advice: str) -> None:

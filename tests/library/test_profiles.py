@@ -11,7 +11,7 @@ import pytest
 import context_windows
 from context_windows import (
     Format,
-    InvalidRequest,
+    InvalidInputError,
     ModelProfile,
     PromptCaching,
     RequestRules,
@@ -92,7 +92,7 @@ def test_a_caller_corrects_one_fact_of_a_known_model() -> None:
     ],
 )
 def test_an_invalid_profile_is_refused(arguments: dict[str, Any], advice: str) -> None:
-    with pytest.raises(InvalidRequest, match=advice):
+    with pytest.raises(InvalidInputError, match=advice):
         fit([HELLO], model="acme-1", **arguments)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from context_windows import FitWarning, InvalidRequest, convert, count, fit
+from context_windows import FitWarning, InvalidInputError, convert, count, fit
 
 Json = dict[str, Any]
 
@@ -114,7 +114,7 @@ def test_for_plain_text_the_model_decides_the_format() -> None:
 
 def test_a_mixed_history_needs_a_format() -> None:
     mixed = [HELLO, *openai_step(), {"role": "model", "parts": [{"text": "Hi"}]}]
-    with pytest.raises(InvalidRequest, match=r"messages\[1\] has the format 'openai', and mess"):
+    with pytest.raises(InvalidInputError, match=r"messages\[1\] has the format 'openai', and mess"):
         fit(mixed, model=MODEL)
     assert fit(mixed, model=MODEL, format="openai").messages[-1] == ANSWER
 
@@ -146,7 +146,7 @@ def test_the_caller_hears_of_rows_in_reverse_order(rows: list[Json]) -> None:
 
 @pytest.mark.parametrize("name", ["tool_calls", "function_call", "parts", "metadata"])
 def test_a_column_of_json_text_gets_advice(name: str) -> None:
-    with pytest.raises(InvalidRequest, match=rf"messages\[1\].{name} is JSON text; parse it"):
+    with pytest.raises(InvalidInputError, match=rf"messages\[1\].{name} is JSON text; parse it"):
         fit([HELLO, {**ANSWER, name: '[{"id": "c1"}]'}], model=MODEL)
 
 

@@ -8,9 +8,9 @@ import pytest
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.privacy import expiry
 from context_node.service.privacy.selections import FIRST_PAGE, Selector
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Fork, PutContext
 from context_node.state.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
-from context_windows.errors import ApiError
 from support.api.service_calls import append, list_ids
 from support.nodes.clusters import TestCluster, cluster_admin, until
 from support.nodes.in_process import Clock, run

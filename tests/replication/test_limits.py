@@ -7,11 +7,10 @@ import pytest
 
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.replication.maintenance import context_cache
-from context_node.state.api.errors import Overloaded
+from context_node.state.api.errors import ApiError, Overloaded
 from context_node.state.api.requests import Append, PutContext, ReadWindow
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.sqlite import open_second_connection
-from context_windows.errors import ApiError
 from support.api.service_calls import append, history, message, message_texts
 from support.machine.tokenizers import preload
 from support.machine.waiting import until

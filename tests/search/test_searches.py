@@ -15,12 +15,12 @@ from context_node._native import WordMatches, hash_words
 from context_node.admission.scheduler import LARGE_WORK_BYTES
 from context_node.service.search import searcher, searches
 from context_node.service.service import Service
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.requests import Append, Fork, PutContext
 from context_node.state.api.searches import SearchContexts
 from context_node.state.messages.texts import message_text
 from context_node.state.search.words import stems
 from context_node.storage.databases.prepared_rows import Words, words_of
-from context_windows.errors import Unprocessable
 from support.api.service_calls import append, list_ids, message
 from support.backups.backed_up_nodes import back_up
 from support.backups.restored_nodes import folder, outcome, random_step, restore

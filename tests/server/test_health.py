@@ -8,9 +8,8 @@ import pytest
 
 from context_node.control.health.conditions import NodeCondition
 from context_node.server import health
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable
 from context_node.storage.errors import DiskFull
-from context_windows.errors import ApiError
 from support.api.service_calls import append, history, message_texts
 from support.disks.measured_disks import FilledDisk, watched
 from support.disks.small_disk import small_disk

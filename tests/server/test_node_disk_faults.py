@@ -15,10 +15,9 @@ from typing import Any
 import pytest
 
 from context_node.server.node import PROBE_BYTES
-from context_node.state.api.errors import OutcomeUnknown, Overloaded, Unavailable
+from context_node.state.api.errors import ApiError, OutcomeUnknown, Overloaded, Unavailable
 from context_node.state.api.requests import Append, PutContext, PutPolicy, ReadWindow
 from context_node.storage.errors import DiskFull, StorageFailed
-from context_windows.errors import ApiError
 from support.api.service_calls import append, everything, history, list_ids, message, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.small_disk import small_disk

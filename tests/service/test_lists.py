@@ -14,7 +14,7 @@ import pytest
 from context_node.service import positions
 from context_node.service.search import searches
 from context_node.service.service import Service
-from context_node.state.api.errors import TooLarge
+from context_node.state.api.errors import ApiError, TooLarge
 from context_node.state.api.requests import (
     Append,
     ChooseBranch,
@@ -27,7 +27,6 @@ from context_node.state.api.requests import (
 from context_node.state.api.searches import SearchContexts
 from context_node.state.api.views import ContextView
 from context_node.state.shard.index_terms import FIELDS_MAX
-from context_windows.errors import ApiError
 from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import append, list_ids, message
 from support.nodes.in_process import BY_HAND, life, run

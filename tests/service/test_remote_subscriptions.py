@@ -13,10 +13,15 @@ import pytest
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
-from context_node.state.api.errors import ContextNotFound, CursorAhead, PolicyNotFound, Unavailable
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    CursorAhead,
+    PolicyNotFound,
+    Unavailable,
+)
 from context_node.state.api.requests import Append, ChooseBranch, Delta, NewText, PutPolicy
 from context_node.state.api.views import Frame
-from context_windows.errors import ApiError
 from support.api.service_calls import append, message
 from support.nodes.clusters import TestCluster, until
 from support.nodes.in_process import SHARDS, NodeLife, run

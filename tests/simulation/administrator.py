@@ -14,7 +14,7 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.admin import balancer
 from context_node.control.health.cluster_view import cluster_info
 from context_node.control.placement.planner import plan
-from context_windows.errors import ApiError
+from context_node.state.api.errors import ApiError
 from simulation.validator import Validator
 from simulation.world import World, settle
 

@@ -8,10 +8,9 @@ from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.archive.batches import BatchLimits
 from context_node.service.history import HIDDEN
-from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.errors import ApiError, ContextNotFound
 from context_node.state.api.requests import Append
 from context_node.state.shard.context import Context, read_meta, read_unsealed
-from context_windows.errors import ApiError
 from simulation.clients import LOGS, RANDOM_IDS, Clients, Lost, NotSent
 from simulation.growing import GROWING
 from simulation.world import Life, World

@@ -16,7 +16,7 @@ import msgspec
 from context_node.cluster.replication.pending import OUTLIVE_ELECTIONS
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.service import Service
-from context_node.state.api.errors import ContextNotFound, OutcomeUnknown
+from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown
 from context_node.state.api.requests import Append as AppendRequest
 from context_node.state.api.requests import (
     Compact,
@@ -27,7 +27,6 @@ from context_node.state.api.requests import (
     PutPolicy,
     ReadWindow,
 )
-from context_windows.errors import ApiError
 from simulation.growing import GrowingMessages
 from simulation.private_chats import PrivateChats
 from simulation.validator import Validator

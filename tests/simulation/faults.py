@@ -14,10 +14,10 @@ from typing import Any
 from context_node.cluster.replication.maintenance.loop import Maintenance
 from context_node.cluster.replication.maintenance.scrub import Scrub
 from context_node.cluster.replication.replica import Replica
+from context_node.state.api.errors import ApiError
 from context_node.state.shard.commands import NEWEST
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 from simulation.administrator import FACTOR, Administrator
 from simulation.clients import LOGS, RANDOM_IDS
 from simulation.network import NetworkFaults

@@ -14,10 +14,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from context_node.service.service import Service
-from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, VersionConflict
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    IdempotencyConflict,
+    VersionConflict,
+)
 from context_node.state.api.requests import Append, Delta, NewText
 from context_node.state.api.results import Appended
-from context_windows.errors import ApiError
 from support.api.service_calls import message
 
 if TYPE_CHECKING:

@@ -15,10 +15,9 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from context_node.service.service import Service
-from context_node.state.api.errors import ContextNotFound, accepted
+from context_node.state.api.errors import ApiError, ContextNotFound, accepted
 from context_node.state.api.requests import Fork, PutContext, ReadWindow
 from context_node.state.shard.clock_resets import SKEW_MS
-from context_windows.errors import ApiError
 from simulation.world import START_MS
 from support.api.service_calls import append, history
 from support.files.stored_files import command, digest, readable

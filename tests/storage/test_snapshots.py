@@ -11,7 +11,7 @@ import pytest
 from context_node.control.placement.shard_ids import shard_for
 from context_node.raft import HardState
 from context_node.server.node import Node
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable
 from context_node.state.api.requests import PutContext
 from context_node.storage.databases.snapshots import (
     IncomingSnapshot,
@@ -21,7 +21,6 @@ from context_node.storage.databases.snapshots import (
 )
 from context_node.storage.errors import StorageError
 from context_node.storage.log.records import RecoveredShard
-from context_windows.errors import ApiError
 from support.api.service_calls import append, everything, history, message_texts
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.disks.stored_text import files_with

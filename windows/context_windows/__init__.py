@@ -23,7 +23,12 @@ from context_windows.api.request_types import (
 )
 from context_windows.api.results import FittedWindow, Omission, OmissionCode
 from context_windows.api.settings import UNLIMITED
-from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
+from context_windows.errors import (
+    BudgetTooSmallError,
+    InvalidInputError,
+    InvalidPolicyError,
+    WindowError,
+)
 from context_windows.formats.usage import Usage, read_usage
 from context_windows.models.catalog import model_profile
 from context_windows.models.profiles import (
@@ -42,8 +47,8 @@ __all__ = [
     "CACHE",
     "UNLIMITED",
     "AnthropicRequest",
-    "ApiError",
     "BedrockRequest",
+    "BudgetTooSmallError",
     "Cache",
     "FitOptions",
     "FitWarning",
@@ -51,8 +56,8 @@ __all__ = [
     "Format",
     "GeminiRequest",
     "ImageRate",
-    "InvalidPolicy",
-    "InvalidRequest",
+    "InvalidInputError",
+    "InvalidPolicyError",
     "MediaLimits",
     "ModelProfile",
     "Omission",
@@ -68,8 +73,8 @@ __all__ = [
     "TokenRates",
     "Tokenizer",
     "ToolMarkup",
-    "Unprocessable",
     "Usage",
+    "WindowError",
     "convert",
     "count",
     "fit",

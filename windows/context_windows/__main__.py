@@ -3,7 +3,7 @@
 import argparse
 import sys
 
-from context_windows.errors import ApiError
+from context_windows.errors import WindowError
 
 
 def main() -> None:
@@ -18,7 +18,7 @@ def main() -> None:
     command.add_arguments(commands.add_parser("replay", help=summary))
     try:
         command.run(parser.parse_args())
-    except ApiError as error:
+    except WindowError as error:
         sys.exit(error.message)
     except (KeyboardInterrupt, BrokenPipeError):
         sys.exit(130)

@@ -1,15 +1,15 @@
 """The errors of the library. Each has a code, a sentence that says what to do, and details.
 
-The server sends them as they are, and derives its own errors from `ApiError`.
+The server sends them as they are, and derives its own errors from `WindowError`.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
 
-class ApiError(Exception):
-    """An expected error. `code` is stable, in snake_case; `message` says what to do; `details`
-    can be encoded as JSON."""
+class WindowError(Exception):
+    """The base class of the library's errors. `code` is stable, in snake_case; `message` says what
+    to do; `details` can be encoded as JSON."""
 
     code = "refused"
 
@@ -19,25 +19,25 @@ class ApiError(Exception):
         self.details: Mapping[str, Any] = details
 
 
-class InvalidRequest(ApiError):
-    """A field has an invalid value. `details["field"]` is its path."""
+class InvalidInputError(WindowError, ValueError):
+    """An argument or a message has an invalid value. `details["field"]` is its path."""
 
     code = "invalid_request"
 
 
-class Unprocessable(ApiError):
-    """The request is well-formed but impossible for this context."""
+class BudgetTooSmallError(WindowError, ValueError):
+    """The instructions and the tools leave no room for messages in the token budget."""
 
     code = "unprocessable"
 
 
-class InvalidPolicy(ApiError):
+class InvalidPolicyError(WindowError, ValueError):
     """A policy has an unknown strategy, or an unknown or invalid config field."""
 
     code = "invalid_policy"
 
 
-class InvalidFile(ApiError):
+class InvalidFileError(WindowError, ValueError):
     """A file cannot be read, or has no conversations."""
 
     code = "invalid_file"

@@ -7,7 +7,7 @@ rest, so that the proxy reads items, names tools and carries signatures exactly 
 from typing import Any
 
 from context_windows import formats
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.formats.acceptance import qualified_name
 from context_windows.formats.dialects.openai import arguments_value, foreign_members
 from context_windows.formats.dialects.responses import parse_message
@@ -33,14 +33,14 @@ def checked_item(item: dict[str, Any]) -> dict[str, Any]:
     """A copy of an item with only the fields that the Responses API has. The item needs a `type`.
 
     This removes null fields, and the library's own fields such as `pinned`, which a proxy's callers
-    must not set. Raises `InvalidRequest`, whose `details["field"]` is a path inside the item.
+    must not set. Raises `InvalidInputError`, whose `details["field"]` is a path inside the item.
     """
     fields = _MESSAGE_FIELDS if item["type"] == "message" else _ITEM_FIELDS
     kept = {name: value for name, value in item.items() if name in fields and value is not None}
     try:
         parse_message(kept)
     except formats.FormatError as error:
-        raise InvalidRequest(str(error), field=error.field or "type") from None
+        raise InvalidInputError(str(error), field=error.field or "type") from None
     return kept
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from context_gateway.protocol.errors import Json, invalid, object_or_empty, unsupported
 from context_gateway.protocol.ids import Hasher
-from context_windows import InvalidRequest
+from context_windows import InvalidInputError
 from context_windows.responses import checked_item, has_envelope, is_known_item
 
 FORMAT = "openai-responses"
@@ -49,7 +49,7 @@ def _parse_item(item: Any, param: str) -> Json:
     kind = item.get("type") or ("message" if "role" in item or "id" not in item else REFERENCE)
     try:
         kept = checked_item({**item, "type": kind})
-    except InvalidRequest as error:
+    except InvalidInputError as error:
         raise invalid(f"{param}: {error}", f"{param}.{error.details['field']}") from None
     _check(kept, param)
     # Its tools join those of the request, so they must not take room twice.

@@ -32,10 +32,9 @@ from context_node.http.schema.bodies import PatchBody
 from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
-from context_node.state.api.errors import OutcomeUnknown, TooLarge
+from context_node.state.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
 from context_node.state.api.usage import Payer
 from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
-from context_windows.errors import ApiError, InvalidRequest
 from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)

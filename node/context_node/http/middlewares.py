@@ -41,6 +41,7 @@ from context_node.http.schema.queries import StreamQuery
 from context_node.http.server import ClientConnection
 from context_node.http.tickets import Ticket, ticket_in
 from context_node.state.api.errors import (
+    ApiError,
     OutcomeUnknown,
     Overloaded,
     RateLimited,
@@ -48,7 +49,6 @@ from context_node.state.api.errors import (
     Unavailable,
     drop_tracebacks,
 )
-from context_windows.errors import ApiError
 
 logger = logging.getLogger("contextstore.http")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=-]{1,128}\Z")

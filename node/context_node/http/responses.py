@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from context_node.state.api import errors
-from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
+from context_node.state.api.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
 
 
 class Unauthenticated(ApiError):

@@ -13,7 +13,7 @@ from opentelemetry.trace import SpanKind, StatusCode, Tracer
 
 from context_node.http.calls import REQUEST_ID, read_context_id
 from context_node.http.environment import ENVIRONMENT
-from context_windows.errors import InvalidRequest
+from context_node.state.api.errors import InvalidRequest
 
 
 def trace_requests(tracer: Tracer) -> Middleware:

@@ -47,6 +47,7 @@ from context_node.service.service import NodeState, Service
 from context_node.service.streams.subscriptions import notify_subscriptions
 from context_node.service.windows.checkpoints import Checkpoints
 from context_node.service.windows.window_cache import WindowCache
+from context_node.state.api.errors import ApiError
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.shard_state import Event
 from context_node.storage.data_directory import DataDirectory
@@ -55,7 +56,6 @@ from context_node.storage.disk import Worker
 from context_node.storage.errors import DiskFull, StorageCorrupt, StorageError
 from context_node.storage.log.log_file import LogOptions
 from context_node.storage.log.log_store import LogStore
-from context_windows.errors import ApiError
 
 if TYPE_CHECKING:
     from context_node.jobs.embeddings.embeddings import Embeddings

@@ -22,7 +22,16 @@ from context_node.jobs.summaries.calls import HttpCalls, RunError
 from context_node.jobs.summaries.replacements import decode_secret
 from context_node.service.preparation import count_preamble, counted_copy
 from context_node.service.routing import On, Operations, Proposer, read, write
-from context_node.state.api.errors import OutcomeUnknown, PolicyNotFound, TooLarge, accepted
+from context_node.state.api.errors import (
+    ApiError,
+    InvalidPolicy,
+    InvalidRequest,
+    OutcomeUnknown,
+    PolicyNotFound,
+    TooLarge,
+    Unprocessable,
+    accepted,
+)
 from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.state.api.views import NamedPolicyView, shown_setting
 from context_node.state.shard.commands import (
@@ -35,7 +44,6 @@ from context_node.state.shard.commands import (
 from context_windows import tokens
 from context_windows.compaction.compactors import Compactor, Summarize, Webhook
 from context_windows.compaction.strategies import parse_strategy
-from context_windows.errors import ApiError, InvalidPolicy, InvalidRequest, Unprocessable
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import Preamble, check_room

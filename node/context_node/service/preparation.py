@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from context_node import vocabularies
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
 from context_node.cluster.replication.replica import Replica
-from context_node.state.api.errors import ContextNotFound, accepted
+from context_node.state.api.errors import ContextNotFound, InvalidRequest, accepted
 from context_node.state.shard.commands import (
     CopyPolicy,
     CountCuts,
@@ -37,7 +37,6 @@ from context_node.vocabularies import needs_thread
 from context_windows import tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
-from context_windows.errors import InvalidRequest
 from context_windows.formats.preamble import (
     referenced_tools,
 )

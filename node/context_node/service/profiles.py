@@ -29,6 +29,7 @@ from context_node.service.search.profile_entries import read_entries
 from context_node.service.search.scopes import peers_of
 from context_node.state.api.errors import (
     MessageNotFound,
+    Unprocessable,
 )
 from context_node.state.api.requests import Append, PolicyChoice, PutContext
 from context_node.state.api.searches import PROFILE_CHARS_MAX, ProfileEntry, Source
@@ -37,7 +38,6 @@ from context_node.state.shard.audit import Actor
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.derived import MADE_FROM, latest_sources
 from context_node.state.shard.sharing import RecallScope
-from context_windows.errors import Unprocessable
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000

@@ -13,8 +13,8 @@ from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.service.service import Service
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PatchMetadata, ReadWindow
-from context_windows.errors import ApiError
 from context_windows.formats.registry import FORMATS
 from context_windows.formats.usage import TokenUsage
 from context_windows.preparation.new_messages import NewMessage

@@ -19,11 +19,10 @@ import msgspec
 from context_node.base.config.settings import MaintenanceLimits, ScrubOptions
 from context_node.control.admin import balancer
 from context_node.control.placement.planner import MOVES_MAX
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable
 from context_node.state.api.requests import ReadWindow
 from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import CORRUPT, StorageCorrupt
-from context_windows.errors import ApiError
 from support.api.service_calls import append, everything, history, message_texts
 from support.disks.damage import KINDS, damage
 from support.nodes.clusters import TestCluster, cluster_admin, until

@@ -27,7 +27,7 @@ from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.replication.engine import Engine
 from context_node.server.options import NodeOptions
 from context_node.service.service import Service
-from context_node.state.api.errors import ContextNotFound, Overloaded
+from context_node.state.api.errors import ApiError, ContextNotFound, Overloaded
 from context_node.state.api.requests import (
     Append,
     ChooseBranch,
@@ -41,7 +41,6 @@ from context_node.state.api.requests import (
 )
 from context_node.storage.errors import StorageError
 from context_node.storage.sqlite import Synchronous
-from context_windows.errors import ApiError
 from support.api.service_calls import history, message
 from support.disks.power_cut_vfs import PowerCutDisk
 from support.machine.virtual_time import InlineWorker, UnsyncedWorker, run_virtually

@@ -15,8 +15,8 @@ from context_node.cluster.nodes.admin import ClusterAdmin
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.control.health.cluster_view import ClusterView
 from context_node.server.cluster_parts import ClusterParts
+from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append
-from context_windows.errors import ApiError
 from support.api.service_calls import message
 from support.machine.ports import free_port
 from support.nodes.in_process import NodeLife, life

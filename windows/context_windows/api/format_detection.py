@@ -7,7 +7,7 @@ import msgspec
 
 from context_windows import formats
 from context_windows.api.sdk_objects import GivenMessage
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 
 FormatsSeen = Mapping[str, int]
 """The formats in a history, each with the position of its first message."""
@@ -28,13 +28,13 @@ def with_formats_of(seen: FormatsSeen, messages: Iterable[GivenMessage]) -> Form
 
 
 def chosen_format(seen: FormatsSeen, default: str) -> str:
-    """The one format of a history, or `default` if it has only plain text. Raises `InvalidRequest`
-    if it has several."""
+    """The one format of a history, or `default` if it has only plain text. Raises
+    `InvalidInputError` if it has several."""
     # The store's own format belongs to no SDK, so it says nothing about the caller's.
     of_sdks = [format for format in seen if format != formats.PARTS]
     if len(of_sdks) > 1:
         first, second = of_sdks[:2]
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"messages[{seen[first]}] has the format {first!r}, and messages[{seen[second]}] has"
             f" {second!r}. Name the SDK that gets the request, such as format={second!r}.",
             field="format",

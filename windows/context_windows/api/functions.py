@@ -133,10 +133,10 @@ def fit(
         cache: Where the work of earlier calls is remembered.
 
     Raises:
-        InvalidRequest: A message or an argument is invalid, or the model's size is unknown and no
-            budget is given. `details["field"]` names it, for example `messages[3].content`.
-        InvalidPolicy: The policy is invalid, or needs a model.
-        Unprocessable: The instructions and the tools leave no room for messages.
+        InvalidInputError: A message or an argument is invalid, or the model's size is unknown and
+            no budget is given. `details["field"]` names it, for example `messages[3].content`.
+        InvalidPolicyError: The policy is invalid, or needs a model.
+        BudgetTooSmallError: The instructions and the tools leave no room for messages.
 
     Warns:
         FitWarning: For each of the window's `warnings`.

@@ -9,7 +9,7 @@ from itertools import pairwise
 from types import NoneType
 from typing import Any
 
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.formats.message_fields import KNOWN_FIELDS, STRUCTURED_FIELDS
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.preparation.new_messages import ROLES, MessageBody
@@ -25,7 +25,7 @@ ORDER_ROWS_MAX = 32
 
 def row_warnings(messages: Sequence[Any]) -> list[str]:
     """The warnings about a history: one for its order, and one for the first row with each kind of
-    problem. Raises `InvalidRequest` for a column that has not been decoded."""
+    problem. Raises `InvalidInputError` for a column that has not been decoded."""
     warnings: dict[str, str] = {}
     for position, row in enumerate(messages):
         is_row = isinstance(row, dict) and "role" in row
@@ -53,11 +53,11 @@ def _is_usual(row: dict[str, Any]) -> bool:
 def _check_types(row: dict[str, Any], path: str) -> None:
     if isinstance(row.get("content"), bytes | bytearray | memoryview):
         field = f"{path}.content"
-        raise InvalidRequest(f"{field} is bytes; decode it to a text.", field=field)
+        raise InvalidInputError(f"{field} is bytes; decode it to a text.", field=field)
     for name in STRUCTURED_FIELDS:
         if isinstance(value := row.get(name), str) and value.lstrip().startswith(("[", "{")):
             field = f"{path}.{name}"
-            raise InvalidRequest(f"{field} is JSON text; parse it with json.loads.", field=field)
+            raise InvalidInputError(f"{field} is JSON text; parse it with json.loads.", field=field)
 
 
 def _problems(row: dict[str, Any]) -> Iterator[tuple[str, str]]:

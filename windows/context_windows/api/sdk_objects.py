@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.messages.shapes import object_or_empty
 
 
@@ -21,10 +21,10 @@ class GivenMessage(NamedTuple):
 
 def list_elements(messages: Iterable[Any]) -> list[Any]:
     """The elements of a caller's list, with the rows of a database as dictionaries. Raises
-    `InvalidRequest`."""
+    `InvalidInputError`."""
     is_single = isinstance(messages, str | bytes | Mapping) or hasattr(messages, "model_dump")
     if is_single or not isinstance(messages, Iterable):
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"messages must be a list, not {type(messages).__name__}; for example"
             ' [{"role": "user", "content": "Hello"}].',
             field="messages",
@@ -34,7 +34,7 @@ def list_elements(messages: Iterable[Any]) -> list[Any]:
 
 def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
     """The messages in `list_elements`. Those are dictionaries, messages and whole responses of any
-    SDK, or lists of them. Raises `InvalidRequest`."""
+    SDK, or lists of them. Raises `InvalidInputError`."""
     if all(type(each) is dict and ("role" in each or "call_id" in each) for each in elements):
         with suppress(TypeError, ValueError, OverflowError, RecursionError):  # Named below.
             return list(map(GivenMessage, map(_encode, elements), range(len(elements))))
@@ -48,7 +48,7 @@ def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
 
 def to_json(value: Any, field: str) -> bytes:
     """The JSON of a value with the objects of an SDK anywhere in it. Half of a surrogate pair,
-    where a tool has cut its output, becomes U+FFFD. Raises `InvalidRequest` for this `field`."""
+    where a tool has cut its output, becomes U+FFFD. Raises `InvalidInputError` for this `field`."""
     try:
         try:
             return _encode(value)
@@ -56,7 +56,9 @@ def to_json(value: Any, field: str) -> bytes:
             text = json.dumps(msgspec.to_builtins(value, enc_hook=_opened), ensure_ascii=False)
             return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidRequest(f"{field} cannot be written as JSON: {error}.", field=field) from None
+        raise InvalidInputError(
+            f"{field} cannot be written as JSON: {error}.", field=field
+        ) from None
 
 
 def _as_row(element: Any) -> Any:
@@ -75,7 +77,7 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
     except TypeError:
         value = None
     if not isinstance(value, dict):
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field} is of type {type(element).__name__}, which is no message; give a message of"
             ' an SDK, or a dictionary such as {"role": "user", "content": "Hello"}.',
             field=field,
@@ -114,7 +116,7 @@ def _first(response: dict[str, Any], options: str, member: str, field: str) -> d
             return message
         case [dict(), *_] if options == "candidates":
             return {}
-    raise InvalidRequest(f"{field} has no message in {options}[0].{member}.", field=field)
+    raise InvalidInputError(f"{field} has no message in {options}[0].{member}.", field=field)
 
 
 def _automatic_calls(response: dict[str, Any], field: str) -> list[Any]:

@@ -13,7 +13,7 @@ from context_windows.api.sdk_objects import to_json
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
-from context_windows.errors import InvalidPolicy, InvalidRequest
+from context_windows.errors import InvalidInputError, InvalidPolicyError
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
 from context_windows.models.catalog import model_profile
@@ -92,8 +92,8 @@ class Settings(NamedTuple):
         return self.budget - self.plan.budget
 
     def in_format(self, format: str) -> "Settings":
-        """The settings for a request in this format. Raises `Unprocessable` if the tools leave no
-        room for messages there."""
+        """The settings for a request in this format. Raises `BudgetTooSmallError` if the tools
+        leave no room for messages there."""
         before, after = (self.preamble.sizes.sent_in(each) for each in (self.format, format))
         check_room(after, self.budget)
         plan = replace(self.plan, budget=self.plan.budget + before.tokens - after.tokens)
@@ -123,8 +123,8 @@ def key_of(*values: object) -> bytes:
 
 
 def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: Any) -> Settings:
-    """The settings for these `Arguments`. Raises `InvalidRequest`, `InvalidPolicy`, and
-    `Unprocessable` if the instructions and the tools leave no room for messages."""
+    """The settings for these `Arguments`. Raises `InvalidInputError`, `InvalidPolicyError`, and
+    `BudgetTooSmallError` if the instructions and the tools leave no room for messages."""
     plain = {name: msgspec.json.decode(to_json(value, name)) for name, value in given.items()}
     try:
         arguments = msgspec.convert(plain, Arguments)
@@ -135,7 +135,7 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     check_format(format)
     tokenizer = arguments.tokenizer or model.tokenizer
     if tokenizer not in tokens.TOKENIZERS:
-        raise InvalidRequest(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
+        raise InvalidInputError(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
     budget, warnings = _budget(model, arguments)
     preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
     sizes = preamble.sizes.sent_in(format)
@@ -144,7 +144,7 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     strategy = _strategy(arguments.policy)
     trigger, target = resolve_ratios(arguments.trigger_ratio, arguments.target_ratio, strategy)
     if arguments.target_ratio not in (None, target):
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"target_ratio ({arguments.target_ratio}) must be below trigger_ratio ({trigger}).",
             field="target_ratio",
         )
@@ -172,7 +172,7 @@ def _model(arguments: Arguments, profile: ModelProfile | None) -> ModelProfile:
     if profile is None:
         return found
     if arguments.model_family or type(profile) is not ModelProfile:
-        raise InvalidRequest(
+        raise InvalidInputError(
             "model_profile must be a ModelProfile, and takes the place of model_family.",
             field="model_profile",
         )
@@ -188,7 +188,7 @@ def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, 
     """The budget in tokens, and the warnings about it or about the model."""
     budget, name = arguments.budget, arguments.model_family or arguments.model
     if budget is None and not model.budget_tokens:
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"The context size of the model {name!r} is not known; give a budget in tokens."
             f" {_HOW_TO_DESCRIBE}",
             field="budget",
@@ -215,7 +215,7 @@ def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, 
 def _strategy(policy: str | _Policy) -> Strategy:
     name, config = (policy, {}) if isinstance(policy, str) else (policy.strategy, policy.config)
     if name in COMPACTORS:
-        raise InvalidPolicy(
+        raise InvalidPolicyError(
             f"The strategy {name!r} has summaries written in the background, which only a store"
             " can do. Use 'auto' or 'semantic', which keep values or notes of what leaves.",
             field="policy",
@@ -244,4 +244,4 @@ def _check(field: str, check: Callable[[T], None], value: T) -> None:
     try:
         check(value)
     except FormatError as error:
-        raise InvalidRequest(str(error), field=field) from None
+        raise InvalidInputError(str(error), field=field) from None

@@ -22,7 +22,7 @@ from context_windows.api.settings import Settings
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import needs_compaction, over_budget_reason
 from context_windows.compaction.replay import Checkpoint, Replay
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.histories import NO_TIME, History
 from context_windows.preparation.new_messages import read_message
@@ -63,14 +63,15 @@ class _Cached(NamedTuple):
 
 
 def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) -> int:
-    """`count` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
+    """`count` after its arguments are checked. Raises `InvalidInputError` for an invalid
+    message."""
     given = Messages(given_messages(messages), settings, cache)
     prepared = map(given.prepared, range(len(given.keys)))
     return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
 
 
 def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow[Any]:
-    """`fit` after its arguments are checked. Raises `InvalidRequest` for an invalid message."""
+    """`fit` after its arguments are checked. Raises `InvalidInputError` for an invalid message."""
     elements = given_messages(messages)
     given = Messages(elements, settings, cache)
     keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))
@@ -135,7 +136,7 @@ class Messages:
         """Of their entries in the cache."""
 
     def prepared(self, position: int) -> PreparedMessage:
-        """The message at a position, with its costs. Raises `InvalidRequest`."""
+        """The message at a position, with its costs. Raises `InvalidInputError`."""
         prepared: PreparedMessage | None = self._cache.get(self.keys[position])
         if prepared is None:
             prepared = self._prepare(self._given[position])
@@ -170,13 +171,13 @@ class Messages:
             asked = settings.model, settings.plan.strategy, settings.deferred
             return prepare_all([message], settings.tokenizer, False, *asked)[0]
         except RecursionError:
-            raise InvalidRequest(
+            raise InvalidInputError(
                 f"{field} is nested too deeply; flatten it.", field=field
             ) from None
-        except InvalidRequest as error:
+        except InvalidInputError as error:
             if error.message.startswith(field):
                 raise
-            raise InvalidRequest(f"{field}: {error.message}", **error.details) from None
+            raise InvalidInputError(f"{field}: {error.message}", **error.details) from None
 
 
 def _chained(key: bytes, data: bytes) -> bytes:

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from context_windows.compaction.options import StrategyConfig, check_range
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]{0,252}")
 _URL = re.compile(
@@ -40,7 +40,8 @@ class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only
         return ""
 
     def check(self, field: str) -> None:
-        """Raises `InvalidPolicy` for a value that is out of range. `field` is the config's path."""
+        """Raises `InvalidPolicyError` for a value that is out of range. `field` is the config's
+        path."""
         check_range(self.max_tokens, 16, 100_000, f"{field}.max_tokens")
         check_range(self.timeout_s, 0.1, 3600, f"{field}.timeout_s")
         check_range(self.runs_per_hour, 1, 10_000, f"{field}.runs_per_hour")
@@ -97,15 +98,17 @@ COMPACTORS: dict[str, type[Compactor]] = {
 
 def _check_length(text: str, most: int, field: str) -> None:
     if not 1 <= len(text) <= most:
-        raise InvalidPolicy(f"{field} must have from 1 to {most:,} characters.", field=field)
+        raise InvalidPolicyError(f"{field} must have from 1 to {most:,} characters.", field=field)
 
 
 def _check_url(url: str, field: str) -> None:
     found = _URL.fullmatch(url) if len(url) <= URL_CHARS_MAX else None
     if found is None or not 0 < int(found["port"] or 1) < 65_536:
-        raise InvalidPolicy(f"{field} must be a URL such as https://example.com/path.", field=field)
+        raise InvalidPolicyError(
+            f"{field} must be a URL such as https://example.com/path.", field=field
+        )
     if found["login"]:
-        raise InvalidPolicy(
+        raise InvalidPolicyError(
             f"{field} must not contain a user or a password; everybody who reads the policy would"
             " see it. Put it into a file of compactor_keys_dir and name the file in `key`.",
             field=field,
@@ -114,7 +117,7 @@ def _check_url(url: str, field: str) -> None:
 
 def _check_key(name: str | None, field: str) -> None:
     if name is not None and _NAME.fullmatch(name) is None:
-        raise InvalidPolicy(
+        raise InvalidPolicyError(
             f"{field} must be the name of a file in compactor_keys_dir: letters, digits, '.', '_'"
             " and '-'. Never put the key itself into a policy.",
             field=field,

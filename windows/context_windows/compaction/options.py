@@ -2,7 +2,7 @@
 
 import msgspec
 
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 from context_windows.messages.compression import Compression
 
 KEEP_FIRST_MAX = 100
@@ -19,7 +19,7 @@ class SkipPartsOption(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def check(self, field: str) -> None:
         if not self.kinds:
-            raise InvalidPolicy(
+            raise InvalidPolicyError(
                 f"{field}.kinds must name at least one part type.", field=f"{field}.kinds"
             )
         check_names(self.kinds, f"{field}.kinds")
@@ -69,14 +69,16 @@ class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 def check_range(value: float | None, low: float, high: float, field: str) -> None:
-    """Raises `InvalidPolicy` for a value of this field that is set and not in [low, high]."""
+    """Raises `InvalidPolicyError` for a value of this field that is set and not in [low, high]."""
     if value is not None and not low <= value <= high:
-        raise InvalidPolicy(f"{field} must be from {low:,} to {high:,}, not {value}.", field=field)
+        raise InvalidPolicyError(
+            f"{field} must be from {low:,} to {high:,}, not {value}.", field=field
+        )
 
 
 def check_names(values: list[str], field: str) -> None:
-    """Raises `InvalidPolicy` for too many names, or for one that is empty or too long."""
+    """Raises `InvalidPolicyError` for too many names, or for one that is empty or too long."""
     if len(values) > 256 or any(not value or len(value) > 256 for value in values):
-        raise InvalidPolicy(
+        raise InvalidPolicyError(
             f"{field} takes up to 256 non-empty names of at most 256 characters.", field=field
         )

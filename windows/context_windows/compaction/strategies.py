@@ -30,7 +30,7 @@ from context_windows.compaction.options import (
 )
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
 from context_windows.compaction.plan import Edit, Strategy
-from context_windows.errors import InvalidPolicy
+from context_windows.errors import InvalidPolicyError
 
 LIMIT_MAX = 1_000_000
 
@@ -44,8 +44,8 @@ class BuiltInConfig(StrategyConfig, frozen=True):
     """The configuration of a strategy that runs in the state machine."""
 
     def strategy(self, field: str) -> Strategy:
-        """The strategy without the common options. Raises `InvalidPolicy` for an invalid value.
-        `field` is the config's path."""
+        """The strategy without the common options. Raises `InvalidPolicyError` for an invalid
+        value. `field` is the config's path."""
         raise NotImplementedError
 
 
@@ -71,7 +71,7 @@ class SkipPartsConfig(BuiltInConfig, frozen=True):
 
     def strategy(self, field: str) -> Strategy:
         if (self.kinds is None) == (self.skip_kinds is None):
-            raise InvalidPolicy(
+            raise InvalidPolicyError(
                 f"{field}.kinds must list the part types to leave out, such as ['reasoning'];"
                 " skip_kinds is an alias, so give only one of them.",
                 field=f"{field}.kinds",
@@ -138,11 +138,11 @@ _INSTEAD = {
 
 
 def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") -> Strategy:
-    """The strategy with this name and config. Raises `InvalidPolicy` with the path of the invalid
-    field and the valid values."""
+    """The strategy with this name and config. Raises `InvalidPolicyError` with the path of the
+    invalid field and the valid values."""
     if name not in _CONFIGS:
         advice = _INSTEAD.get(name, f"use one of {', '.join(STRATEGY_NAMES)}")
-        raise InvalidPolicy(f"There is no strategy {name!r}; {advice}.", field="strategy")
+        raise InvalidPolicyError(f"There is no strategy {name!r}; {advice}.", field="strategy")
     parsed = _convert(_CONFIGS[name], config, field)
     if isinstance(parsed, Compactor):
         parsed.check(field)
@@ -197,7 +197,7 @@ def _convert(
         text = str(error)
         where = text.rpartition("`$")[2].rstrip("`") if "`$" in text else ""
         valid = _valid_values(kind, where)
-        raise InvalidPolicy(
+        raise InvalidPolicyError(
             f"{field}{where}: {text.split(' - at ')[0]}{valid and f'; valid: {valid}'}.",
             field=field + where,
         ) from None

@@ -30,7 +30,7 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from context_windows.errors import InvalidFile, InvalidRequest
+from context_windows.errors import InvalidFileError, InvalidInputError
 from context_windows.exports import (
     chat_apps,
     claude_code,
@@ -175,11 +175,11 @@ class ConversationFile:
 
     def next(self) -> Entry | None:
         """The next entry, or None at the end. Damaged data ends the file with a `problem`. Raises
-        `InvalidFile`, before any entry, if the file has no conversations."""
+        `InvalidFileError`, before any entry, if the file has no conversations."""
         try:
             return next(self._entries, None)
-        except InvalidFile as error:
-            raise InvalidFile(f"{self._name}: {error.message}") from None
+        except InvalidFileError as error:
+            raise InvalidFileError(f"{self._name}: {error.message}") from None
 
     def _conversations(self) -> Iterator[Entry]:
         """The first valid entry shows whether the file is a table. Another kind of file gets one
@@ -193,7 +193,7 @@ class ConversationFile:
         if first and first[-1].row:
             yield from self._table(chain(first, entries), column(first[-1].row, CHAT_IDS))
         elif first and not first[-1].conversation:
-            raise InvalidFile(
+            raise InvalidFileError(
                 f"No conversation was found, so nothing was done. In {first[0].location}:"
                 f" {first[0].problem}\n{FORMATS}"
             )
@@ -209,14 +209,14 @@ class ConversationFile:
             row = entry.row
             if row is None or column(row, CHAT_IDS) != id_name:
                 problem = entry.problem if not row and entry.problem else f"It has no `{id_name}`."
-                raise InvalidFile(
+                raise InvalidFileError(
                     f"Nothing was done. In {entry.location}: {problem}\nEach row of a table"
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
             rows = chats.setdefault(str(row.pop(id_name)), [])
             rows.append(msgspec.json.encode(row))
             if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
-                raise InvalidFile(
+                raise InvalidFileError(
                     f"The table has more than {DOCUMENT_BYTES_MAX >> 30} GiB. Split it by"
                     f" `{id_name}`, or give one conversation a line."
                 )
@@ -244,7 +244,7 @@ class ConversationFile:
     def _archive(self) -> Iterator[Entry]:
         """Large exports have several files: conversations-000.json and so on."""
         if not self._file.seekable():
-            raise InvalidFile("A ZIP archive cannot be read from a pipe. Give its path.")
+            raise InvalidFileError("A ZIP archive cannot be read from a pipe. Give its path.")
         with zipfile.ZipFile(self._file) as archive:
             names = [
                 name
@@ -257,7 +257,9 @@ class ConversationFile:
                 try:
                     member = archive.open(name)
                 except RuntimeError as error:  # encrypted, or compressed by another method
-                    raise InvalidFile(f"{error}. Unpack the archive, and give {name}.") from error
+                    raise InvalidFileError(
+                        f"{error}. Unpack the archive, and give {name}."
+                    ) from error
                 with member:
                     for entry in self._json(member):
                         yield replace(entry, location=f"{name}, {entry.location}")
@@ -278,7 +280,7 @@ class ConversationFile:
         if read_log:
             rest = file.read(DOCUMENT_BYTES_MAX + 1)
             if len(rest) > DOCUMENT_BYTES_MAX:
-                raise InvalidFile(f"The log has more than {DOCUMENT_BYTES_MAX >> 30} GiB.")
+                raise InvalidFileError(f"The log has more than {DOCUMENT_BYTES_MAX >> 30} GiB.")
             yield _log_entry([*(text for _, text in seen), *rest.split(b"\n")], read_log)
             return
         for number, text in chain(seen, lines):
@@ -294,7 +296,7 @@ class ConversationFile:
 
     def _document(self, text: bytes) -> Iterator[Entry]:
         if len(text) > DOCUMENT_BYTES_MAX:
-            raise InvalidFile(
+            raise InvalidFileError(
                 f"The file is one JSON value of more than {DOCUMENT_BYTES_MAX >> 30} GiB. Give"
                 " the output of `jq -cn --stream 'fromstream(1|truncate_stream(inputs))'`."
             )
@@ -315,20 +317,20 @@ class ConversationFile:
 @contextmanager
 def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[ConversationFile]:
     """Open a file, or standard input for `-`. Its first bytes decide how it is read. Raises
-    `InvalidFile` if the file cannot be read."""
+    `InvalidFileError` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
             yield ConversationFile(stdin, None, roles, "Standard input")
         return
     path = Path(name)
     if path.is_dir():
-        raise InvalidFile(f"{name} is a folder. Give a file, such as its conversations.json.")
+        raise InvalidFileError(f"{name} is a folder. Give a file, such as its conversations.json.")
     try:
         with path.open("rb") as file:
             size = path.stat().st_size if file.seekable() else None
             yield ConversationFile(file, size, roles, name)
     except OSError as error:
-        raise InvalidFile(f"{name} cannot be read: {error.strerror}.") from error
+        raise InvalidFileError(f"{name} cannot be read: {error.strerror}.") from error
 
 
 def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) -> Entry:
@@ -470,7 +472,7 @@ def _check_messages(messages: list[dict[str, Any]]) -> None:
     for number, message in enumerate(messages, 1):
         try:
             read_message(msgspec.json.encode(message), "message")
-        except InvalidRequest as error:
+        except InvalidInputError as error:
             raise InvalidRecord(f"Message {number}: {error}") from None
 
 

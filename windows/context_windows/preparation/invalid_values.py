@@ -5,7 +5,7 @@ from typing import TypeVar
 
 import msgspec
 
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 
 T = TypeVar("T")
 
@@ -35,8 +35,8 @@ def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: 
         raise not_utf8() from None
 
 
-def not_utf8() -> InvalidRequest:
-    return InvalidRequest("The body is not valid UTF-8.", field="body")
+def not_utf8() -> InvalidInputError:
+    return InvalidInputError("The body is not valid UTF-8.", field="body")
 
 
 def as_clause(problem: str) -> str:
@@ -44,8 +44,8 @@ def as_clause(problem: str) -> str:
     return text[:1].lower() + text[1:]
 
 
-def invalid_value(problem: str, inside: str = "", what: str = "field") -> InvalidRequest:
-    """Convert msgspec's error into an `InvalidRequest`.
+def invalid_value(problem: str, inside: str = "", what: str = "field") -> InvalidInputError:
+    """Convert msgspec's error into an `InvalidInputError`.
 
     `problem` reads ``Expected `int`, got `str` - at `$.message.token_count` ``. `inside` is the
     path of the value that was decoded.
@@ -63,12 +63,12 @@ def invalid_value(problem: str, inside: str = "", what: str = "field") -> Invali
     if unknown:
         field = _shortened(f"{path}.{unknown.group(1)}" if path else unknown.group(1))
         if problem.startswith("Object missing"):
-            return InvalidRequest(f"{field} is required.", field=field)
-        return InvalidRequest(
+            return InvalidInputError(f"{field} is required.", field=field)
+        return InvalidInputError(
             f"{field} is not a {what} of this request; check its spelling.", field=field
         )
     field = _shortened(path or "body")
-    return InvalidRequest(f"{field}: {as_clause(problem).replace('`', '')}.", field=field)
+    return InvalidInputError(f"{field}: {as_clause(problem).replace('`', '')}.", field=field)
 
 
 def _shortened(path: str) -> str:

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from context_windows import formats
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.formats.media_rules import unix_s
 from context_windows.formats.turns import message_members
 from context_windows.formats.usage import (
@@ -152,9 +152,9 @@ _SPEAKERS = frozenset({"user", "assistant", "system"})
 
 
 def check_format(format: str, field: str = "format") -> None:
-    """Raise `InvalidRequest`, with the list of all formats, if there is no such format."""
+    """Raise `InvalidInputError`, with the list of all formats, if there is no such format."""
     if format not in formats.FORMATS:
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field} must be one of {', '.join(formats.FORMATS)}.",
             field=field,
             formats=list(formats.FORMATS),
@@ -163,37 +163,37 @@ def check_format(format: str, field: str = "format") -> None:
 
 def read_message(data: bytes, field: str) -> NewMessage:
     """The message in this JSON, whose shape tells its format. `field` is its path for errors.
-    Raises `InvalidRequest`."""
+    Raises `InvalidInputError`."""
     if text := text_message(raw := msgspec.Raw(data)):
         return NewMessage(text.role, [{"type": "text", "text": text.content}])
     return checked_message(parse_message(raw, None, field), field)
 
 
 def checked_message(body: MessageBody, field: str) -> NewMessage:
-    """Validate the result of `parse_message`, apart from its size. Raises `InvalidRequest`."""
+    """Validate the result of `parse_message`, apart from its size. Raises `InvalidInputError`."""
     role = body.role
     if role not in ROLES and (len(role) > 32 or not ROLE_CHARACTERS.issuperset(role)):
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
         )
     parts, metadata = body.parts, body.metadata or {}
     if body.erased and (parts or metadata or body.open or body.pinned):
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
             " a message, DELETE it.",
             field=f"{field}.erased",
         )
     if not parts and not body.erased:
-        raise InvalidRequest(f"{field}.parts needs at least one part.", field=f"{field}.parts")
+        raise InvalidInputError(f"{field}.parts needs at least one part.", field=f"{field}.parts")
     for index, part in enumerate(parts):
         # Fast path: most parts are plain text. They need no field name for errors.
         if part.get("type") != "text" or type(part.get("text")) is not str:
             try:
                 check_part(part, f"{field}.parts[{index}]")
             except FormatError as error:
-                raise InvalidRequest(str(error), field=error.field) from None
+                raise InvalidInputError(str(error), field=error.field) from None
     if body.open and body.id is None:
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field}.open needs an id, with which later appends replace the message.",
             field=f"{field}.open",
         )
@@ -230,7 +230,7 @@ def text_message(data: msgspec.Raw) -> TextMessage | None:
 
 def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageBody:
     """The message in the store's own shape. Without a format, the shape tells it. `field` is the
-    path of the message in the request; errors (`InvalidRequest`) start with it."""
+    path of the message in the request; errors (`InvalidInputError`) start with it."""
     body: MessageBody | None = None
     problem = ""
     if format is None or format == formats.PARTS:
@@ -245,7 +245,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
                 return _with_checked_source(body) if body.source is not None else body
     given = decode_inside(data, _ANY, field)
     if not isinstance(given, dict):
-        raise InvalidRequest(f"{field} must be an object.", field=field)
+        raise InvalidInputError(f"{field} must be an object.", field=field)
     own = msgspec.structs.asdict(_options(given, field)) | {"usage": take_usage(given, field)}
     if format is None and _is_plain_text(given):
         parts = [{"type": "text", "text": given["content"]}]
@@ -305,16 +305,16 @@ def _with_checked_source(body: MessageBody) -> MessageBody:
     return msgspec.structs.replace(body, source=None)
 
 
-def _error(error: FormatError, field: str) -> InvalidRequest:
+def _error(error: FormatError, field: str) -> InvalidInputError:
     text = str(error)
     if error.field and text.startswith(error.field):
         text = f"{field}.{text}"
-    return InvalidRequest(text, field=f"{field}.{error.field}" if error.field else field)
+    return InvalidInputError(text, field=f"{field}.{error.field}" if error.field else field)
 
 
 def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
     """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
-    there: Anthropic's and LangChain's do. Raises `InvalidRequest`."""
+    there: Anthropic's and LangChain's do. Raises `InvalidInputError`."""
     members = message_members(message)
     if isinstance(usage := members.get("usage_metadata"), dict):
         response = object_or_empty(members.get("response_metadata"))
@@ -323,7 +323,7 @@ def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
     is_own = "stop_reason" in message
     given = message.get("usage") if is_own else message.pop("usage", None)
     if not isinstance(given, dict | None):
-        raise InvalidRequest(f"{field}.usage must be an object.", field=f"{field}.usage")
+        raise InvalidInputError(f"{field}.usage must be an object.", field=f"{field}.usage")
     return given or (usage if isinstance(usage, dict) else None)
 
 
@@ -331,12 +331,12 @@ def parse_usage(
     usage: Mapping[str, Any], metadata: Mapping[str, Any], field: str
 ) -> TokenUsage | None:
     """The usage of a message; None if it has no count that is known. An answer is not refused for
-    that: its provider may count in a way of its own. Raises `InvalidRequest`."""
+    that: its provider may count in a way of its own. Raises `InvalidInputError`."""
     counts = read_usage(usage)
     if not any(counts):
         return None
     if max(counts) > COUNT_MAX:
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"{field}.usage has a count above {COUNT_MAX:,} tokens.", field=f"{field}.usage"
         )
     names = usage.get("model"), metadata.get("model")

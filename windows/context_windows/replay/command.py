@@ -24,7 +24,7 @@ from tqdm import tqdm  # type: ignore[import-untyped]
 
 from context_windows.api.cache import Cache
 from context_windows.api.settings import Arguments, Settings, read_settings
-from context_windows.errors import ApiError, InvalidFile, InvalidRequest
+from context_windows.errors import InvalidFileError, InvalidInputError, WindowError
 from context_windows.models.catalog import model_profile
 from context_windows.replay import methods
 from context_windows.replay.picture import picture
@@ -71,9 +71,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Print the tables, and write the plot. Raises `ApiError`."""
+    """Print the tables, and write the plot. Raises `WindowError`."""
     if min(options.min_calls, options.sample, options.jobs) < 1:
-        raise InvalidRequest("--min-calls, --sample and --jobs take a number of at least 1.")
+        raise InvalidInputError("--min-calls, --sample and --jobs take a number of at least 1.")
     comparison = _comparison(options)
     sample = Sample(options.files, options.min_calls, None if options.all else options.sample)
     results, small = [], 0
@@ -86,7 +86,7 @@ def run(options: argparse.Namespace) -> None:
         else:
             small += 1
     if not results:
-        raise InvalidFile(
+        raise InvalidFileError(
             f"No conversation has at least {options.min_calls:,} answers of a model and"
             f" {options.min_tokens:,} tokens, so there is nothing to bill."
         )
@@ -108,7 +108,7 @@ def run(options: argparse.Namespace) -> None:
     try:
         options.plot.write_text(picture(title, tables), "utf-8")
     except OSError as error:
-        raise InvalidFile(f"{options.plot} cannot be written: {error.strerror}.") from None
+        raise InvalidFileError(f"{options.plot} cannot be written: {error.strerror}.") from None
     print(f"\nThe plot is in {options.plot}.", file=sys.stderr if options.json else sys.stdout)
 
 
@@ -125,7 +125,7 @@ class _Comparison(NamedTuple):
         """The result, or why the conversation is left out. None if it has too few tokens."""
         try:
             return self._result(chosen)
-        except ApiError as error:
+        except WindowError as error:
             return f"Left out {chosen.file}, {chosen.chat.id}: {error.message}"
 
     def settings(self, policy: Any, budget: int, config: Mapping[str, Any]) -> Settings:
@@ -164,14 +164,14 @@ class _Comparison(NamedTuple):
 
 
 def _comparison(options: argparse.Namespace) -> _Comparison:
-    """Raises `ApiError` for invalid options, before a long read."""
+    """Raises `WindowError` for invalid options, before a long read."""
     policies = {}
     for given in options.policy or [Arguments().policy]:
         try:
             is_json = given.lstrip().startswith("{")
             policies[f"our {given}"] = msgspec.json.decode(given) if is_json else given
         except msgspec.DecodeError as error:
-            raise InvalidRequest(f"--policy is not JSON: {error}.") from None
+            raise InvalidInputError(f"--policy is not JSON: {error}.") from None
     budgets = sorted({*(options.budget or [32_000])})
     prices = read_prices(options.model, options.prices)
     comparison = _Comparison(prices, budgets, policies, options.min_tokens)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from context_windows.errors import InvalidRequest
+from context_windows.errors import InvalidInputError
 from context_windows.models.catalog import model_profile
 from context_windows.replay.prompt_caches import Input
 
@@ -39,15 +39,15 @@ class Prices(NamedTuple):
 
 
 def read_prices(model: str, given: Sequence[float] | None) -> Prices:
-    """`given` has the rates for uncached, read and written input. Raises `InvalidRequest`."""
+    """`given` has the rates for uncached, read and written input. Raises `InvalidInputError`."""
     if given:
         if not (given[0] > 0 and all(0 <= each < 1e6 for each in given)):
-            raise InvalidRequest("--prices takes dollars, as in --prices 3 0.3 3.75.")
+            raise InvalidInputError("--prices takes dollars, as in --prices 3 0.3 3.75.")
         return Prices(model, Rates(given[0], given[1], given[2], OUTPUT_FACTOR * given[0]))
     try:
         _listed(model, 1)
     except LookupError:
-        raise InvalidRequest(
+        raise InvalidInputError(
             f"The prices of {model!r} are not known; give them as in --prices 3 0.3 3.75."
         ) from None
     return Prices(model)

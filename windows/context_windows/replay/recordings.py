@@ -33,7 +33,7 @@ class Call(NamedTuple):
 
 
 class Recording:
-    """The active branch of a conversation. Raises `InvalidRequest`."""
+    """The active branch of a conversation. Raises `InvalidInputError`."""
 
     def __init__(self, chat: Conversation, settings: Settings, cache: Cache) -> None:
         self._cache = cache

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from context_windows.errors import InvalidFile
+from context_windows.errors import InvalidFileError
 from context_windows.exports import files
 from context_windows.replay.recordings import count_calls
 
@@ -39,7 +39,7 @@ class Sample:
         """Whether `calls_max` has left anything out. Both are known after the iteration."""
 
     def __iter__(self) -> Iterator[Chosen]:
-        """Raises `InvalidFile`."""
+        """Raises `InvalidFileError`."""
         chosen: Iterator[Chosen]
         if self._calls_max is None:
             chosen = (each for name in self._files for each in self._read(name))
@@ -79,7 +79,7 @@ class Sample:
                         self.short += 1
                     else:
                         yield Chosen(name, chat, calls)
-        except InvalidFile as error:
+        except InvalidFileError as error:
             if name in self._named:
                 raise
             print(f"Left out {name}: {error.message.splitlines()[0]}", file=sys.stderr)
@@ -90,5 +90,5 @@ def _files_in(name: str) -> list[str]:
         return [name]
     found = [each for each in Path(name).rglob("*") if each.suffix in SUFFIXES and each.is_file()]
     if not found:
-        raise InvalidFile(f"The folder {name} has no file that ends in {', '.join(SUFFIXES)}.")
+        raise InvalidFileError(f"The folder {name} has no file that ends in {', '.join(SUFFIXES)}.")
     return sorted(map(str, found))

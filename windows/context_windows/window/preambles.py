@@ -4,7 +4,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_windows.errors import Unprocessable
+from context_windows.errors import BudgetTooSmallError
 
 
 class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -75,9 +75,9 @@ NO_PREAMBLE = Preamble()
 
 
 def check_room(sizes: Sizes, token_budget: int) -> None:
-    """Raises `Unprocessable` if a preamble leaves no room for messages."""
+    """Raises `BudgetTooSmallError` if a preamble leaves no room for messages."""
     if sizes.tokens >= token_budget:
-        raise Unprocessable(
+        raise BudgetTooSmallError(
             f"The instructions ({sizes.instructions} tokens) and tools ({sizes.tools} tokens) leave"
             f" no room for messages in a budget of {token_budget}; shorten them or raise"
             " the budget.",

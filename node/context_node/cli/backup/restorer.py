@@ -34,9 +34,9 @@ from context_node.jobs.backup.erasures import (
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
+from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
 from context_node.state.shard.loads import ClusterRestore
-from context_windows.errors import Unprocessable
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8

@@ -24,7 +24,7 @@ from context_node.cli.remote.options import (
 )
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
-from context_windows.errors import InvalidFile
+from context_windows.errors import InvalidFileError
 from context_windows.exports.files import ConversationFile, open_conversations
 from context_windows.preparation.new_messages import ROLES
 
@@ -162,7 +162,7 @@ def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
     try:
         with open_conversations(file, roles) as conversations:
             yield conversations
-    except InvalidFile as error:
+    except InvalidFileError as error:
         raise CannotStart(error.message) from None
 
 

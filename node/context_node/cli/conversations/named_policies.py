@@ -12,8 +12,8 @@ from urllib.parse import quote
 import msgspec
 
 from context_node.http.handlers.policies import REDACTED
+from context_node.state.api.errors import InvalidPolicy
 from context_windows.compaction.strategies import parse_strategy
-from context_windows.errors import InvalidPolicy
 from contextstore import AccessDenied, AsyncStore, NotFound
 
 FIELDS = (

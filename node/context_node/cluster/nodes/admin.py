@@ -24,7 +24,7 @@ from context_node.control.health.cluster_view import (
     SelfView,
     ShardComparison,
 )
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     MarkNode,
@@ -33,7 +33,6 @@ from context_node.state.shard.cluster_state import (
     SetReplication,
 )
 from context_node.storage.databases.rows import StateDigest
-from context_windows.errors import ApiError, Unprocessable
 
 LOOK_TIMEOUT_S = 2.0
 """Maximum time that a node has to report its status."""

@@ -27,8 +27,7 @@ from context_node.cluster.transport.frames import (
     PeerUnavailable,
 )
 from context_node.cluster.transport.handshake import PeerIdentity
-from context_node.state.api.errors import Overloaded, Unavailable, drop_tracebacks
-from context_windows.errors import ApiError
+from context_node.state.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")

@@ -24,7 +24,7 @@ from context_node.cluster.nodes.rpc import Welcome
 from context_node.cluster.replication.replica_store import FIRST_NODE, ReplicaStore
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader, host_node
 from context_node.cluster.transport.frames import PeerLost, PeerRefused, PeerUnavailable
-from context_node.state.api.errors import Unavailable, accepted
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable, accepted
 from context_node.state.api.results import NodeNumber
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
@@ -36,7 +36,6 @@ from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import RecoveredShard
-from context_windows.errors import ApiError, Unprocessable
 
 logger = logging.getLogger("contextstore.cluster")
 

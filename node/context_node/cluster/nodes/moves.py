@@ -28,8 +28,7 @@ from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shards import NotShardLeader, host_node, replica_id_on
 from context_node.control.health.conditions import NodeCondition
 from context_node.raft import ChangeKind, ConfChangeRefused, NotLeader, ProposalDropped
-from context_node.state.api.errors import Unavailable
-from context_windows.errors import Unprocessable
+from context_node.state.api.errors import Unavailable, Unprocessable
 
 CHANGE_TIMEOUT_S = 20.0
 CONNECT_WAIT_S = 3.0

@@ -20,7 +20,13 @@ import msgspec
 from context_node.cluster.replication.shards import NotShardLeader
 from context_node.control.health.cluster_view import ArchiveView, NodePolicies
 from context_node.control.health.services import ServiceView
-from context_node.state.api.errors import BY_RESULT_CODE, OutcomeUnknown, Unavailable, to_result
+from context_node.state.api.errors import (
+    BY_RESULT_CODE,
+    ApiError,
+    OutcomeUnknown,
+    Unavailable,
+    to_result,
+)
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
@@ -31,7 +37,6 @@ from context_node.state.shard.cluster_state import (
     SetReplication,
 )
 from context_node.storage.databases.rows import StateDigest
-from context_windows.errors import ApiError
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):

@@ -17,10 +17,9 @@ from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shards import host_node
 from context_node.raft import Ready
-from context_node.state.api.errors import Unavailable
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable
 from context_node.storage.databases.snapshots import Manifest, Snapshot, SnapshotRefused
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError, Unprocessable
 
 logger = logging.getLogger("contextstore.cluster")
 

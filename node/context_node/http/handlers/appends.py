@@ -32,7 +32,13 @@ from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem
 from context_node.service.service import Service
-from context_node.state.api.errors import FileNotFound, TooLarge
+from context_node.state.api.errors import (
+    ApiError,
+    FileNotFound,
+    InvalidRequest,
+    TooLarge,
+    Unprocessable,
+)
 from context_node.state.api.requests import Append, Delta, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
 from context_node.state.messages.file_references import find_references, put_stub
@@ -44,7 +50,6 @@ from context_node.state.messages.inline_files import (
 )
 from context_node.state.messages.texts import read_as_text
 from context_node.vocabularies import count_text_file
-from context_windows.errors import ApiError, InvalidRequest, Unprocessable
 from context_windows.messages.file_members import Member
 from context_windows.messages.file_stubs import (
     BEGINNING_CHARS,

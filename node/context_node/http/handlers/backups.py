@@ -12,11 +12,11 @@ from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
 from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.jobs.backup.pages import Origin, PageRequest
+from context_node.state.api.errors import InvalidRequest
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent
 from context_node.state.shard.cluster_state import BackupRecord
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
-from context_windows.errors import InvalidRequest
 
 BACKUP = "/v1/cluster/backup"
 BODY_BYTES_MAX = 64 * 1024

@@ -33,7 +33,7 @@ from context_node.http.schema.responses import (
     KeyUsage,
     NodePoliciesResponse,
 )
-from context_windows.errors import InvalidRequest, Unprocessable
+from context_node.state.api.errors import InvalidRequest, Unprocessable
 
 BODY_BYTES_MAX = 64 * 1024
 SHARD = "/v1/cluster/shards/{shard}"

@@ -38,7 +38,7 @@ from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
-from context_node.state.api.errors import TooLarge, Unavailable
+from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
 from context_node.state.api.fields import RETENTION_PATTERN, RETENTION_UNITS
 from context_node.state.api.requests import (
     CallSettings,
@@ -52,7 +52,6 @@ from context_node.state.api.requests import (
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView
 from context_windows.compaction.strategies import DEFAULT_NAME
-from context_windows.errors import InvalidRequest
 from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
 from context_windows.messages.shapes import FormatError

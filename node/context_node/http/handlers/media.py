@@ -31,10 +31,10 @@ from context_node.service.files.files import AHEAD_FILES_MAX, file_not_found
 from context_node.service.reads.reads import EXPORT_BYTES
 from context_node.service.service import Service
 from context_node.service.streams.subscriptions import shown
+from context_node.state.api.errors import ApiError
 from context_node.state.api.views import Page, TrialResult
 from context_node.state.messages.file_references import for_clients
 from context_node.state.messages.histories import write_history
-from context_windows.errors import ApiError
 from context_windows.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_windows.window.items import FileRef
 

@@ -52,6 +52,7 @@ from context_node.http.schema.responses import (
     MessagesResponse,
     VersionResponse,
 )
+from context_node.state.api.errors import ApiError, InvalidRequest
 from context_node.state.api.requests import PatchMetadata, Shown
 from context_node.state.api.searches import Hits, SearchContexts
 from context_node.state.api.views import Page
@@ -59,7 +60,6 @@ from context_node.state.messages.histories import trace_history
 from context_node.state.messages.texts import plain_text
 from context_node.state.search.secrets import all_masked
 from context_node.state.shard.derived import named_sources
-from context_windows.errors import ApiError, InvalidRequest
 from context_windows.messages.file_stubs import file_keys
 
 logger = logging.getLogger("contextstore.http")

@@ -32,9 +32,9 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
 from context_node.http.schema.queries import PolicyQuery
 from context_node.http.schema.responses import PoliciesResponse
+from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.state.api.views import NamedPolicyView, PolicyPreview
-from context_windows.errors import InvalidRequest
 
 routes = Routes("Policies")
 

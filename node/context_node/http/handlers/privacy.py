@@ -26,10 +26,9 @@ from context_node.http.schema.responses import (
 )
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
-from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.errors import ContextNotFound, InvalidRequest
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.state.shard.sharing import RecallScope
-from context_windows.errors import InvalidRequest
 from context_windows.window.items import timestamp
 
 routes = Routes("Privacy")

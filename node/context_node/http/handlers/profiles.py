@@ -5,9 +5,9 @@ from context_node.http.calls import Call
 from context_node.http.routing import HANDLER, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema.bodies import EntryBody
 from context_node.http.schema.queries import ProfileQuery
+from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.searches import PROFILE_CHARS_MAX, Profile, ProfileEntry, Source
 from context_node.state.shard.sharing import RecallScope
-from context_windows.errors import InvalidRequest
 
 routes = Routes("Profiles", errors=WRITE_ERRORS)
 

@@ -32,9 +32,8 @@ from context_node.http.tickets import EventIds, seq_in
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 from context_node.service.streams.subscriptions import BYTES_PER_PULL
-from context_node.state.api.errors import ContextNotFound
+from context_node.state.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.state.api.views import Frame
-from context_windows.errors import ApiError, InvalidRequest
 from context_windows.messages.file_stubs import file_keys, inline_bytes
 from context_windows.preparation.fields import SEQ_MAX
 

@@ -8,9 +8,9 @@ from context_node.http.schema.bodies import CallUsageBody
 from context_node.http.schema.queries import UsageQuery
 from context_node.http.schema.responses import UsageResponse, UsageRow
 from context_node.service.reads.ledger import Sums
+from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.usage import Payer
 from context_node.state.shard.ledger import DAY_MS, Charge
-from context_windows.errors import InvalidRequest
 from context_windows.formats.usage import UNKNOWN_MODEL
 from context_windows.preparation.new_messages import parse_usage
 from context_windows.window.items import timestamp

@@ -15,6 +15,7 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, VersionResponse, WindowResponse
+from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import (
     TOKEN_BUDGET_MAX,
     CallSettings,
@@ -24,7 +25,6 @@ from context_node.state.api.requests import (
     Usage,
 )
 from context_node.state.api.views import ContextView, WindowJson
-from context_windows.errors import InvalidRequest, Unprocessable
 from context_windows.formats.usage import input_tokens, is_summed
 from context_windows.messages.shapes import FormatError
 

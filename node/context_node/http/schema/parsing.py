@@ -25,9 +25,8 @@ from msgspec import inspect
 
 from context_node.base.config.settings import HttpLimits
 from context_node.http.schema.queries import StreamQuery
-from context_node.state.api.errors import TooLarge
+from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_windows import formats
-from context_windows.errors import InvalidRequest, Unprocessable
 from context_windows.messages.shapes import SURROGATE, without_lone_surrogates
 from context_windows.preparation.invalid_values import (
     as_clause,

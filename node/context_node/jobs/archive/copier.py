@@ -22,13 +22,12 @@ from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.archive.rows import ArchivedContext
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
-from context_node.state.api.errors import accepted
+from context_node.state.api.errors import ApiError, Unprocessable, accepted
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.state.shard.context import Context, archived_upto
 from context_node.state.shard.file_state import split_chunks
 from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError, Unprocessable
 
 logger = logging.getLogger("contextstore.archive")
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.usage import MODELS_MAX
@@ -29,7 +30,6 @@ from context_node.state.shard.open_messages import FOLLOWERS_MAX
 from context_node.state.shard.past_windows import read_rewrite
 from context_node.state.shard.preamble_changes import decode_preamble, encode_preamble
 from context_node.state.window.stored_items import BodyWithInfo, info_decoder, restore_items
-from context_windows.errors import Unprocessable
 from context_windows.window.extents import (
     Edited,
     Extent,

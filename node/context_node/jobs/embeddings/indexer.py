@@ -29,12 +29,12 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.jobs.embeddings.model import Model, is_same_model, model_input
 from context_node.jobs.embeddings.store import EmbeddingCounters, Progress, Row, VectorStore
 from context_node.jobs.summaries.calls import RunError
+from context_node.state.api.errors import ApiError
 from context_node.state.messages.texts import message_text
 from context_node.state.shard.context import BodyRow, Context, ContextMeta, read_meta
 from context_node.state.shard.shard_state import Event
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.embeddings")

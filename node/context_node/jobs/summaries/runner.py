@@ -31,6 +31,7 @@ from context_node.jobs.summaries.replacements import (
 )
 from context_node.jobs.summaries.scheduler import CompactorRun, Key, Scheduler
 from context_node.state.api.errors import (
+    ApiError,
     ContextNotFound,
     ContextTombstoned,
     OutcomeUnknown,
@@ -41,7 +42,6 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import Compact
 from context_node.state.api.results import Rewritten
 from context_windows.compaction.compactors import Compactor, Summarize, Webhook
-from context_windows.errors import ApiError
 from context_windows.preparation.new_messages import NewMessage
 
 logger = logging.getLogger("contextstore.compactors")

@@ -26,7 +26,7 @@ from context_node.admission.scheduler import in_thread_if, next_slice
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.state.api.errors import accepted
+from context_node.state.api.errors import ApiError, accepted
 from context_node.state.api.results import Begun
 from context_node.state.api.usage import Payer
 from context_node.state.shard.branches import Branch
@@ -54,7 +54,6 @@ from context_node.storage.errors import StorageError
 from context_windows.compaction.compactors import Compactor, Summarize
 from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_windows.compaction.shortening import shorten
-from context_windows.errors import ApiError
 from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_usage
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import Item, live_item

@@ -43,6 +43,8 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import (
+    ApiError,
+    InvalidRequest,
     MessageNotFound,
     OutcomeUnknown,
     Overloaded,
@@ -68,7 +70,6 @@ from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.derived import may_be_derived
 from context_node.state.shard.policies import first_config, recall_for, strategy_for
 from context_node.state.shard.shard_state import not_found
-from context_windows.errors import ApiError, InvalidRequest
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage

@@ -29,7 +29,7 @@ from context_node.service.appends.appends import Appends, Retry
 from context_node.service.lookups import require_context
 from context_node.service.preparation import MessagePreparer, tools_in_force
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import TooLarge
+from context_node.state.api.errors import ApiError, InvalidRequest, TooLarge, Unprocessable
 from context_node.state.api.requests import Delta
 from context_node.state.api.results import Appended
 from context_node.state.apply.checks import model_basis
@@ -41,7 +41,6 @@ from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.splices import find_splices
 from context_node.vocabularies import needs_thread
 from context_windows import formats, tokens
-from context_windows.errors import ApiError, InvalidRequest, Unprocessable
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX, cut_bounds, part_frame
 from context_windows.messages.file_stubs import STUB_CHARS, parse_stub
 from context_windows.messages.parts import (

@@ -9,11 +9,10 @@ from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.lookups import stored_replica
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import ContextNotFound, accepted
+from context_node.state.api.errors import ContextNotFound, Unprocessable, accepted
 from context_node.state.shard.clock_resets import SKEW_MS, is_ahead
 from context_node.state.shard.commands import ResetClock, ResetTimes
 from context_node.state.shard.context import Context, read_meta
-from context_windows.errors import Unprocessable
 from context_windows.window.items import timestamp
 
 CONTEXTS_PER_CALL = 2_000

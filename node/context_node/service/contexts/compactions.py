@@ -24,7 +24,7 @@ from context_node.service.preparation import MessagePreparer, count_preamble, to
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.rendering import Variant
-from context_node.state.api.errors import Overloaded, accepted
+from context_node.state.api.errors import Overloaded, Unprocessable, accepted
 from context_node.state.api.requests import Compact, PreviewPolicy
 from context_node.state.api.results import Rewritten
 from context_node.state.api.views import PolicyPreview, TrialResult
@@ -50,7 +50,6 @@ from context_node.state.shard.shard_state import ShardState
 from context_node.state.window.stored_items import info_decoder
 from context_node.state.window.trials import Trial
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
-from context_windows.errors import Unprocessable
 from context_windows.formats import PARTS
 from context_windows.formats.media_rules import unix_s
 from context_windows.messages.file_stubs import file_keys

@@ -36,6 +36,7 @@ from context_node.state.api.errors import (
     ArchiveUnavailable,
     PolicyDeleted,
     SettingsNeeded,
+    Unprocessable,
     accepted,
 )
 from context_node.state.api.requests import CallSettings, PutContext, ReadWindow
@@ -56,7 +57,7 @@ from context_node.state.shard.policies import changed_configs, changed_metadata,
 from context_node.state.shard.preamble_changes import changed_preamble
 from context_node.state.window.limits import limits_of
 from context_windows.compaction.plan import Plan, is_due
-from context_windows.errors import Unprocessable
+from context_windows.errors import BudgetTooSmallError
 from context_windows.messages.parts import encode_json
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import defers
@@ -126,7 +127,7 @@ class ContextSettings:
                     return False
             try:
                 command = await self._prepared(replica, command, request)
-            except (PolicyDeleted, Unprocessable):
+            except (BudgetTooSmallError, PolicyDeleted, Unprocessable):
                 if request.key is None:
                     raise  # With a key it may be a retry, which gets its first result.
             return cast(Put, accepted(await replica.propose(command))).created

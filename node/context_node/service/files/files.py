@@ -43,6 +43,7 @@ from context_node.jobs.backup.file_contents import (
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import (
+    ApiError,
     ContextNotFound,
     FileNotFound,
     OutcomeUnknown,
@@ -59,7 +60,6 @@ from context_node.state.shard.file_state import (
     StoreChunk,
     split_chunks,
 )
-from context_windows.errors import ApiError
 from context_windows.messages.file_stubs import Stub, file_keys, inline_bytes, may_have_files
 from context_windows.window.items import FileRef
 

@@ -17,9 +17,9 @@ from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file
 from context_node.service.files.files import Files
 from context_node.service.files.upkeep import FAILURE_PAUSE_S
+from context_node.state.api.errors import ApiError
 from context_node.state.shard.file_state import CHUNK_BYTES
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 
 logger = logging.getLogger("contextstore.files")
 

@@ -26,10 +26,9 @@ from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged, BackupError
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.jobs.backup.file_objects import encode_object
-from context_node.state.api.errors import Unavailable, accepted
+from context_node.state.api.errors import ApiError, Unavailable, accepted
 from context_node.state.shard.file_state import EndUpload, MoveFile, split_chunks
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 
 logger = logging.getLogger("contextstore.files")
 

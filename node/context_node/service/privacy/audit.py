@@ -9,7 +9,7 @@ from context_node.admission.scheduler import take_turn
 from context_node.cluster.replication.audit_log import log_event
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.routing import On, Operations, read, write
-from context_node.state.api.errors import accepted
+from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import AuditEvent, AuditFilter, NoteCall
 from context_node.storage.databases.audit import (
     OWN,
@@ -18,7 +18,6 @@ from context_node.storage.databases.audit import (
     newest_first,
     read_events,
 )
-from context_windows.errors import ApiError
 
 logger = logging.getLogger("contextstore.audit")
 

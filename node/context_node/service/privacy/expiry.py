@@ -18,7 +18,7 @@ from context_node.cluster.nodes.clock import ClusterClock
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.service.contexts.writes import purge_all
-from context_node.state.api.errors import accepted
+from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.commands import Purge, Rules
 from context_node.state.shard.context import read_meta
@@ -26,7 +26,6 @@ from context_node.state.shard.retention import WATCH_MS, ForgetKeys, WatchRetent
 from context_node.storage.databases import expiry
 from context_node.storage.databases.rows import ContextRow
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 
 ROUND_S = 2.0
 """Pause after a round over all shards that has left nothing to do."""

@@ -22,7 +22,7 @@ from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Erased, Withdrawals
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, accepted
+from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
 from context_node.state.api.searches import Source
@@ -47,7 +47,6 @@ from context_node.state.shard.derived import is_lost, named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0

@@ -20,14 +20,13 @@ from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
-from context_node.state.api.errors import OutcomeUnknown, Unavailable
+from context_node.state.api.errors import ApiError, OutcomeUnknown, Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.context import ACTIVE, read_meta
 from context_node.state.shard.index_terms import scalar_text
 from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes
-from context_windows.errors import ApiError
 
 PAGE_CONTEXTS = 1_000
 """Maximum number of matches in a page."""

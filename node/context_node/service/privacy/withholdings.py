@@ -25,7 +25,12 @@ from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, accepted
+from context_node.state.api.errors import (
+    ArchiveUnavailable,
+    ContextNotFound,
+    Unprocessable,
+    accepted,
+)
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM
 from context_node.state.api.searches import Source
 from context_node.state.shard.commands import SINCE, WithholdMessages
@@ -33,7 +38,6 @@ from context_node.state.shard.context import Context
 from context_node.state.shard.derived import latest_sources, named_sources
 from context_node.state.shard.sharing import RecallScope, continues_withheld_turn, profile_scope
 from context_node.state.window.stored_items import info_decoder
-from context_windows.errors import Unprocessable
 
 Origins = dict[str, Source | None]
 """By the id of a context, the message at which it was forked; None if it is no fork."""

@@ -21,6 +21,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import context_view, describe_context
 from context_node.service.positions import find_positions, stored_meta
 from context_node.service.routing import On, Operations, read
+from context_node.state.api.errors import ApiError, InvalidRequest
 from context_node.state.api.requests import ListContexts
 from context_node.state.api.views import ContextPage, ContextView, Totals
 from context_node.state.shard.list_filter import (
@@ -28,7 +29,6 @@ from context_node.state.shard.list_filter import (
     Position,
 )
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError, InvalidRequest
 
 CURSOR_CHARS_MAX = 1024
 

@@ -34,7 +34,7 @@ from context_node.service.search.searches import (
     candidate_scores,
     joined_matches,
 )
-from context_node.state.api.errors import ArchiveUnavailable
+from context_node.state.api.errors import ApiError, ArchiveUnavailable
 from context_node.state.api.searches import Hits, ProfileEntry
 from context_node.state.search import ranking
 from context_node.state.search.words import query_terms, term_share
@@ -43,7 +43,6 @@ from context_node.state.shard.commands import ShareContext
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.sharing import RecallScope
-from context_windows.errors import ApiError
 from context_windows.window.ranges import merged
 
 PROBE_S = 1.0

@@ -31,7 +31,7 @@ from context_node.service.search.quotes import INLINE_BYTES_MAX, Quoter, Said, r
 from context_node.service.search.scopes import peers_of
 from context_node.service.search.searcher import Searcher
 from context_node.service.search.searches import SPARE_CANDIDATES
-from context_node.state.api.errors import ArchiveUnavailable
+from context_node.state.api.errors import ApiError, ArchiveUnavailable
 from context_node.state.api.requests import Append
 from context_node.state.api.searches import Recall, RecallResult, Skipped
 from context_node.state.apply.recalls import is_worth_a_block, question_position
@@ -45,7 +45,6 @@ from context_node.state.shard.policies import recall_for
 from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, Place, Quote
 from context_node.state.window.stored_items import held_ranges, shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
-from context_windows.errors import ApiError
 from context_windows.window.extents import Listed, Recalled
 from context_windows.window.lists import list_tokens
 from context_windows.window.ranges import merged

@@ -36,7 +36,7 @@ from context_node.service.search.searcher import (
     match_words,
     word_weights,
 )
-from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound
+from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
 from context_node.state.api.requests import ListContexts, Shown
 from context_node.state.api.searches import (
     Coverage,
@@ -65,7 +65,6 @@ from context_node.state.shard.derived import named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.sharing import title_of
-from context_windows.errors import Unprocessable
 from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 

@@ -18,9 +18,8 @@ from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
 from context_node.service.windows.window_reads import WindowReads
-from context_node.state.api.errors import Overloaded, Unavailable
+from context_node.state.api.errors import ApiError, Overloaded, Unavailable
 from context_node.state.api.views import Frame
-from context_windows.errors import ApiError
 
 FOLLOWED_MAX = 10_000
 """Maximum number of streams that this node reads for other nodes."""

@@ -34,7 +34,14 @@ from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
-from context_node.state.api.errors import FileNotFound, Stale, Unavailable, accepted
+from context_node.state.api.errors import (
+    ApiError,
+    FileNotFound,
+    Stale,
+    Unavailable,
+    Unprocessable,
+    accepted,
+)
 from context_node.state.apply.loads import check_can_restore, has_same_settings, is_restoring
 from context_node.state.apply.long_windows import LARGE_PREAMBLE_BYTES
 from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
@@ -52,7 +59,6 @@ from context_node.state.shard.loads import (
 from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError, Unprocessable
 
 PAUSE_FACTOR = 2.0
 """The pause after a page, as a multiple of the time that the page took."""

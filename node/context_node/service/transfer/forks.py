@@ -31,6 +31,7 @@ from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.state.api.errors import (
+    ApiError,
     ContextExists,
     ContextNotFound,
     FileNotFound,
@@ -65,7 +66,6 @@ from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.sharing import Sharing
 from context_node.state.window.stored_items import without_shared
 from context_windows.compaction.explanations import first_change
-from context_windows.errors import ApiError
 from context_windows.messages.parts import encode_json
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import Extent, WithBody

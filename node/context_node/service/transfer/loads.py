@@ -35,7 +35,7 @@ from context_node.jobs.backup.row_checks import (
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import Stale, accepted
+from context_node.state.api.errors import Stale, Unprocessable, accepted
 from context_node.state.api.views import ContextView
 from context_node.state.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.state.shard.audit import NO_ACTOR, Actor
@@ -56,7 +56,6 @@ from context_node.storage.databases.packing import unpack, unpacked_bytes
 from context_node.storage.databases.rows import decode_result
 from context_node.storage.databases.state_store import NAME_BYTES, name_hash
 from context_windows import tokens
-from context_windows.errors import Unprocessable
 from context_windows.window.extents import Edited, Unchanged
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range

@@ -45,7 +45,12 @@ from context_node.service.windows.window_cache import (
     items_bytes,
 )
 from context_node.service.windows.withdrawals import Withdrawals
-from context_node.state.api.errors import ContextNotFound, VersionConflict, VersionGone
+from context_node.state.api.errors import (
+    ContextNotFound,
+    Unprocessable,
+    VersionConflict,
+    VersionGone,
+)
 from context_node.state.api.requests import ReadWindow
 from context_node.state.api.views import Explained, WindowJson, WindowMetadata
 from context_node.state.apply.recounts import recounted_item
@@ -66,7 +71,6 @@ from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
-from context_windows.errors import Unprocessable
 from context_windows.messages.rewrites import Rewrite
 from context_windows.models.catalog import model_profile
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item

@@ -20,7 +20,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import Tenants, require_context
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import ContextNotFound, OutcomeUnknown, accepted
+from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown, accepted
 from context_node.state.api.requests import ListContexts
 from context_node.state.shard.commands import (
     BeginWithdrawal,
@@ -32,7 +32,6 @@ from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.sharing import RecallScope, Withdrawal
 from context_node.state.window.stored_items import shared_blocks
 from context_node.storage.errors import StorageError
-from context_windows.errors import ApiError
 from context_windows.window.extents import Extent
 
 FINISH_S = 2.0

@@ -7,7 +7,19 @@ An error has a stable code, a sentence that says what to do, and details.
 from collections.abc import Mapping
 
 from context_node.state.api.results import CommandResult, ErrorResult
-from context_windows.errors import ApiError
+from context_windows.errors import InvalidInputError, InvalidPolicyError, WindowError
+
+# The library's errors reach clients as they are. These are the node's names for them.
+ApiError = WindowError
+InvalidRequest = InvalidInputError
+InvalidPolicy = InvalidPolicyError
+
+
+class Unprocessable(ApiError):
+    """The request is well-formed but impossible for this context. The library's
+    `BudgetTooSmallError` has the same code, but is a separate class."""
+
+    code = "unprocessable"
 
 
 class ContextNotFound(ApiError):
@@ -130,7 +142,10 @@ class OutcomeUnknown(ApiError):
     code = "outcome_unknown"
 
 
-BY_CODE: Mapping[str, type[ApiError]] = {kind.code: kind for kind in ApiError.__subclasses__()}
+BY_CODE: Mapping[str, type[ApiError]] = {
+    **{kind.code: kind for kind in ApiError.__subclasses__()},
+    Unprocessable.code: Unprocessable,  # not `BudgetTooSmallError`, which is only one of its causes
+}
 """The errors that a client can get, by code."""
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from context_node.state.api.errors import Stale
+from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Appended
 from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
@@ -60,7 +60,6 @@ from context_node.state.window.stored_items import info_decoder, info_encoder
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
-from context_windows.errors import Unprocessable
 from context_windows.formats.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken

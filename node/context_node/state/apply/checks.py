@@ -13,11 +13,16 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Stale, VersionConflict
+from context_node.state.api.errors import (
+    ContextTombstoned,
+    MessageNotFound,
+    Stale,
+    Unprocessable,
+    VersionConflict,
+)
 from context_node.state.shard.commands import AppendMessages, Basis, SwitchBranch
 from context_node.state.shard.context import ACTIVE, Config, Context, ContextMeta
 from context_windows.compaction.plan import WINDOW_BYTES_MAX
-from context_windows.errors import Unprocessable
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import SYSTEM_ROLES

@@ -15,7 +15,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import ContextExists, Stale, Unavailable
+from context_node.state.api.errors import ContextExists, Stale, Unavailable, Unprocessable
 from context_node.state.api.results import Done, Put
 from context_node.state.apply import rewrites
 from context_node.state.apply.appends import note_question
@@ -50,7 +50,6 @@ from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
 from context_windows.compaction.plan import NOTHING, compact
-from context_windows.errors import Unprocessable
 from context_windows.window.items import MessageItem
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.returns import UNIT_REACH

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import Unavailable, to_result
+from context_node.state.api.errors import ApiError, Unavailable, to_result
 from context_node.state.api.results import CommandResult, Done, Put
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
@@ -127,7 +127,6 @@ from context_node.state.shard.shard_state import (
     compaction_event,
 )
 from context_node.state.window.recalled_blocks import source_ids
-from context_windows.errors import ApiError
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.window import Window
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from context_node.state.api.errors import TooLarge
+from context_node.state.api.errors import TooLarge, Unprocessable
 from context_node.state.api.patched_metadata import (
     NO_MEMBERS,
     PATCHED_BYTES_MAX,
@@ -25,7 +25,6 @@ from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import checked_metadata
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
-from context_windows.errors import Unprocessable
 from context_windows.messages.parts import encode_json
 
 

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from context_node.state.api.errors import Stale
+from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_active, check_seq
@@ -18,7 +18,6 @@ from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_node.state.window.stored_items import info_decoder
 from context_windows.compaction.plan import compact
-from context_windows.errors import Unprocessable
 from context_windows.messages.parts import CALL, CALL_AND_RESULT
 from context_windows.window.items import Item, as_message, edited, message_items
 from context_windows.window.returns import unit_items, with_unit_items

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import Begun, CommandResult, Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_active, check_version, conflict
@@ -43,7 +44,6 @@ from context_node.state.window.tombstones import (
 )
 from context_windows.compaction.lists import without_lists
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
-from context_windows.errors import Unprocessable
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import without_blocks
 from context_windows.window.extents import to_extents

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import Stale
+from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_guards
@@ -34,7 +34,6 @@ from context_node.state.window.stored_items import (
     restore_items,
 )
 from context_windows.compaction.plan import Outcome, compact
-from context_windows.errors import Unprocessable
 from context_windows.window.extents import Edited, Extent, Summary
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import Range, merged, without

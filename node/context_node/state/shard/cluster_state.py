@@ -9,8 +9,8 @@ decrease, and every member understands `level`.
 
 import msgspec
 
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import CommandResult, Done, NodeNumber
-from context_windows.errors import Unprocessable
 
 NODES_MAX = 1_000
 """Maximum number of members, revision 1."""

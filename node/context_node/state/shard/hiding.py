@@ -14,9 +14,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.branches import Branch
 from context_node.state.window.stored_items import held_ranges
-from context_windows.errors import Unprocessable
 from context_windows.window.extents import Edited, Extent, Listed, Recalled, Summary
 from context_windows.window.ranges import Range, merged, without
 

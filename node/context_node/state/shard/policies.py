@@ -17,7 +17,13 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_node.state.api.errors import PolicyDeleted, PolicyNotFound, TooLarge
+from context_node.state.api.errors import (
+    InvalidPolicy,
+    PolicyDeleted,
+    PolicyNotFound,
+    TooLarge,
+    Unprocessable,
+)
 from context_node.state.api.patched_metadata import merged
 from context_node.state.api.searches import Recall
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
@@ -30,7 +36,6 @@ from context_windows.compaction.strategies import (
     STRATEGY_NAMES,
     parse_strategy,
 )
-from context_windows.errors import InvalidPolicy, Unprocessable
 from context_windows.messages.parts import encode_json
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 

@@ -200,8 +200,8 @@ class ShardState:
         return own.over(policy_preamble(config.policy.ref, config.tokenizer, self.policies))
 
     def checked_preamble(self, config: Config, own: Preamble = NO_PREAMBLE) -> Preamble:
-        """`preamble` for a new configuration. Raises `Unprocessable` if it leaves no room, and
-        `Unavailable` if that of the policy is not counted."""
+        """`preamble` for a new configuration. Raises `BudgetTooSmallError` if it leaves no room,
+        and `Unavailable` if that of the policy is not counted."""
         preamble = self.preamble(config, own)
         check_room(preamble.sizes, config.token_budget)
         return preamble

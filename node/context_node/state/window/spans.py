@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from context_windows.errors import Unprocessable
+from context_node.state.api.errors import Unprocessable
 from context_windows.window.items import Item
 from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
