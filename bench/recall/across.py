@@ -18,7 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
 
 import locomo
-from context_windows.exports import files
+from context_windows.readers import files
 from locomo import DataSet, Question
 from recall import MODEL, peer_scores, peers_server, rank
 from recall_windows import Api, as_messages, node

@@ -17,8 +17,8 @@ from typing import Any
 from tqdm import tqdm  # type: ignore[import-untyped]
 
 from context_windows import Cache, FitWarning, fit
-from context_windows.exports.files import open_conversations
 from context_windows.formats import FORMATS
+from context_windows.readers.files import open_conversations
 from support.api.compared_windows import MODELS, POLICIES, compared_windows
 from support.formats.datasets import pi_sessions, read_conversations, tau_bench
 from support.nodes.in_process import node_api

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from context_windows.errors import InvalidFileError
-from context_windows.exports.files import Conversation, ConversationFile, open_conversations
 from context_windows.formats.usage import read_usage
+from context_windows.readers.files import Conversation, ConversationFile, open_conversations
 
 Json = dict[str, Any]
 TIME = "2026-03-01T10:00:00.000Z"

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from context_windows.errors import InvalidFileError
-from context_windows.exports import files
-from context_windows.exports.files import (
+from context_windows.readers import files
+from context_windows.readers.files import (
     Conversation,
     ConversationFile,
     Entry,

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from context_windows.errors import InvalidFileError
-from context_windows.exports.files import (
+from context_windows.formats import FORMATS, read, write_window
+from context_windows.readers.files import (
     Conversation,
     ConversationFile,
     parse_entry,
     parse_record,
 )
-from context_windows.formats import FORMATS, read, write_window
 
 SDK_MESSAGES = json.loads((Path(__file__).parents[1] / "formats/sdk_messages.json").read_text())
 NOON = "2024-05-01T12:00:00.000Z"

@@ -12,7 +12,7 @@ import pytest
 from context_windows import fit
 from context_windows.formats.cache_marks import ANTHROPIC
 from context_windows.replay.prompt_caches import BlockReader, PromptCache
-from context_windows.window.lists import QUOTES_END, QUOTES_HEADING
+from context_windows.window.list_entries import QUOTES_END, QUOTES_HEADING
 from contextstore import Store
 from support.gateway.gateways import Gateway, running_gateway, user
 from support.gateway.model_server import Json, Model, running_model

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from context_windows.window.lists import QUOTES_HEADING
+from context_windows.window.list_entries import QUOTES_HEADING
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, running_gateway, user
 from support.gateway.llama import MODEL, running_llama

@@ -25,8 +25,8 @@ from context_windows import (
     count,
     fit,
 )
-from context_windows.api import requests, windows
-from context_windows.compaction.replay import Replay
+from context_windows.api import request_writer, windows
+from context_windows.compaction.history_replay import Replay
 from context_windows.formats import FORMATS
 
 Json = dict[str, Any]
@@ -125,7 +125,7 @@ def test_a_call_counts_replays_and_writes_only_what_is_new(monkeypatch: pytest.M
 
     monkeypatch.setattr(windows, "prepare_all", noted("counted", windows.prepare_all))
     monkeypatch.setattr(Replay, "append_next", noted("replayed", Replay.append_next))
-    monkeypatch.setattr(requests, "_begin", noted("begun", requests._begin))
+    monkeypatch.setattr(request_writer, "_begin", noted("begun", request_writer._begin))
     assert work(messages[:100]) == (100, 100, 1)
     assert work(messages[:102]) == (2, 2, 0)
     assert work([*messages[:101], HELLO]) == (1, 2, 0), "from the first call"

@@ -13,11 +13,11 @@ import pytest
 
 from context_windows import Cache, fit
 from context_windows.api.settings import Arguments, Settings, read_settings
+from context_windows.compaction.history_replay import Replay
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
-from context_windows.compaction.replay import Replay
-from context_windows.exports.files import Conversation, open_conversations
-from context_windows.exports.transcripts import AppCompaction
 from context_windows.formats.cache_marks import ANTHROPIC, OPENAI, marking_provider
+from context_windows.readers.files import Conversation, open_conversations
+from context_windows.readers.transcripts import AppCompaction
 from context_windows.replay import methods, scores
 from context_windows.replay.methods import AS_IT_RAN, CLEARING, NEWEST_HALF, SUMMARIES
 from context_windows.replay.prices import Prices, Rates, read_prices

@@ -1,4 +1,4 @@
-"""Only `messages/`, `formats/` and the reader of exports know how SDKs name a message's parts."""
+"""Only `messages/`, `formats/` and `readers/` know how SDKs name a message's parts."""
 
 import ast
 import re
@@ -11,7 +11,7 @@ from context_windows.messages import binary, media, parts
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "windows/context_windows")
-OWNERS = ("messages", "state/messages", "formats", "exports")
+OWNERS = ("messages", "state/messages", "formats", "readers")
 WITH_SCHEMAS = ("formats/preamble.py", "formats/repairs.py")
 """These also have the names of JSON Schema."""
 FILES = {str(file.relative_to(top)): file for top in PACKAGES for file in top.rglob("*.py")}

@@ -59,7 +59,7 @@ from context_windows.preparation.costs import (
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import Item, MessageItem, recounted
-from context_windows.window.lists import count_pair
+from context_windows.window.list_entries import count_pair
 from context_windows.window.preambles import Preamble, Sizes
 from context_windows.window.synthetic_items import ListItem
 

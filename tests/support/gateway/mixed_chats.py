@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from random import Random
 
-from context_windows.window.lists import QUOTES_HEADING
+from context_windows.window.list_entries import QUOTES_HEADING
 from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, reference, user
 from support.gateway.model_server import Json, Model, call, end, text

@@ -15,13 +15,13 @@ from context_windows import formats
 from context_windows.api.cache import Cache
 from context_windows.api.format_detection import FormatsSeen, chosen_format, with_formats_of
 from context_windows.api.request_types import Format
-from context_windows.api.requests import Settled, preamble_members, write_request
+from context_windows.api.request_writer import Settled, preamble_members, write_request
 from context_windows.api.results import FittedWindow, Omission, Removal
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
 from context_windows.compaction.explanations import Explanation
+from context_windows.compaction.history_replay import Checkpoint, Replay
 from context_windows.compaction.plan import needs_compaction, over_budget_reason
-from context_windows.compaction.replay import Checkpoint, Replay
 from context_windows.errors import InvalidInputError
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.histories import NO_TIME, History

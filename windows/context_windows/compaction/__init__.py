@@ -7,6 +7,6 @@
   `edits` what each of them does. `shortening` cuts messages that are too large. `kept_units`
   chooses the task and the results that stay.
 - `compactors` has the settings of a model or a webhook that writes summaries. The server calls it.
-- `replay` makes the window of a whole history.
+- `history_replay` makes the window of a whole history.
 - `explanations` says why a message left the window.
 """

@@ -2,7 +2,7 @@
 
 No rule can tell a new task from "Go on." in every language. So the newest request stays, and so
 does each earlier one that is longer than all later ones together. Short requests need no place
-here, because the list quotes them (`lists`). docs/design/windows.md has the reasons.
+here, because the list quotes them (`list_builder`). docs/design/windows.md has the reasons.
 
 Shares are those of the room, and of the window's limits on items and bytes.
 """
@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 
-from context_windows.compaction.requests import OPENING_MAX, Turn, find_opening
 from context_windows.compaction.shortening import shorten
+from context_windows.compaction.user_requests import OPENING_MAX, Turn, find_opening
 from context_windows.window.items import Item, window_bytes
 from context_windows.window.units import Analysis, Unit, find_provider_summary
 

@@ -19,7 +19,7 @@ from typing import NamedTuple, Protocol
 
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.kept_units import KeptUnits
-from context_windows.compaction.lists import (
+from context_windows.compaction.list_builder import (
     NOTES_SHARE,
     NOTES_TOKENS_MAX,
     QUOTES_SHARE,
@@ -30,9 +30,9 @@ from context_windows.compaction.lists import (
     without_lists,
 )
 from context_windows.compaction.pauses import Arrival
-from context_windows.compaction.requests import find_turns, typed_texts
 from context_windows.compaction.shortening import Shortening, shorten, without_oldest_files
 from context_windows.compaction.steps import is_step, step_order
+from context_windows.compaction.user_requests import find_turns, typed_texts
 from context_windows.messages.compression import Compression
 from context_windows.window.blocks import (
     has_blocks,

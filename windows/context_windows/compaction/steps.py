@@ -8,7 +8,7 @@ all text that edits quote comes from them (docs/design/windows.md).
 import re
 from collections.abc import Iterable, Sequence
 
-from context_windows.compaction.requests import Turn, find_turns
+from context_windows.compaction.user_requests import Turn, find_turns
 from context_windows.window.items import Item
 from context_windows.window.units import Analysis, Unit
 

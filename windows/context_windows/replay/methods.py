@@ -7,8 +7,8 @@ Each uses our token counts, so that they differ only in what they choose.
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 
+from context_windows.compaction.history_replay import Replay
 from context_windows.compaction.plan import Plan
-from context_windows.compaction.replay import Replay
 from context_windows.messages.parts import CALL_AND_RESULT, RESULT
 from context_windows.window.items import (
     PLACEHOLDER_TOKENS,

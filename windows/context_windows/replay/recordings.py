@@ -9,9 +9,9 @@ from context_windows.api.cache import Cache
 from context_windows.api.sdk_objects import given_messages
 from context_windows.api.settings import Settings
 from context_windows.api.windows import Messages
-from context_windows.exports.files import Conversation
 from context_windows.preparation.histories import History
 from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.readers.files import Conversation
 from context_windows.replay.contents import Content, Contents, View
 from context_windows.replay.needs import Needs, NeedsReader
 from context_windows.window.items import Item

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from context_windows.errors import InvalidFileError
-from context_windows.exports import files
+from context_windows.readers import files
 from context_windows.replay.recordings import count_calls
 
 SUFFIXES = ".jsonl", ".json", ".csv", ".gz", ".zip"

@@ -9,7 +9,7 @@ import msgspec
 
 from context_windows.messages.parts import PartInfo
 from context_windows.window.items import Item, MessageItem
-from context_windows.window.lists import ListEntry
+from context_windows.window.list_entries import ListEntry
 from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import (
     ListItem,

@@ -29,7 +29,7 @@ from context_windows.messages.parts import (
     part_kind,
     stored_output,
 )
-from context_windows.window.lists import count_pair
+from context_windows.window.list_entries import count_pair
 
 VALUE_CHARS_MAX, NAME_CHARS_MAX = 200, 64
 TEXT_CHARS_MAX = 16_384

@@ -15,7 +15,7 @@ from context_windows.window.items import (
     recounted,
     weigh_files,
 )
-from context_windows.window.lists import ListEntry, list_text, list_tokens
+from context_windows.window.list_entries import ListEntry, list_text, list_tokens
 
 Sources = tuple[tuple[str, tuple[int, ...]], ...]
 """The ids of other contexts, each with ascending seqs of its messages."""
@@ -69,8 +69,8 @@ class RecalledItem(Item, frozen=True):
 
 @final
 class ListItem(Item, frozen=True):
-    """The list of what remains of messages that have left; see `lists`. It belongs to no message,
-    and counts with the pinned prefix."""
+    """The list of what remains of messages that have left; see `list_entries`. It belongs to no
+    message, and counts with the pinned prefix."""
 
     kind: ClassVar[int] = 4
 

@@ -25,8 +25,8 @@ from context_node.cli.remote.options import (
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
 from context_windows.errors import InvalidFileError
-from context_windows.exports.files import ConversationFile, open_conversations
 from context_windows.preparation.new_messages import ROLES
+from context_windows.readers.files import ConversationFile, open_conversations
 
 
 def _roles(

@@ -25,9 +25,9 @@ from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
-from context_windows.exports.files import Conversation, ConversationFile, Entry
-from context_windows.exports.rows import other_user
 from context_windows.formats import FormatError, read
+from context_windows.readers.files import Conversation, ConversationFile, Entry
+from context_windows.readers.rows import other_user
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 2 << 20

@@ -46,7 +46,7 @@ from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, 
 from context_node.state.window.stored_items import held_ranges, shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.window.extents import Listed, Recalled
-from context_windows.window.lists import list_tokens
+from context_windows.window.list_entries import list_tokens
 from context_windows.window.ranges import merged
 
 logger = logging.getLogger("contextstore.recall")

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from context_node.state.shard.commands import Recount
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import Item, MessageItem, edited
-from context_windows.window.lists import ListEntry, count_pair
+from context_windows.window.list_entries import ListEntry, count_pair
 from context_windows.window.synthetic_items import (
     ListItem,
     RecalledItem,

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 
 from context_node.state.window.selection import GAIN_MIN, choose_range, items_in
+from context_windows.compaction.history_replay import Replay
 from context_windows.compaction.plan import Plan, is_above_trigger, share
-from context_windows.compaction.replay import Replay
 from context_windows.messages.parts import TEXT, PartInfo
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, Item
 from context_windows.window.synthetic_items import summary_item

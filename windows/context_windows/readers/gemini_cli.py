@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.transcripts import (
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.transcripts import (
     Position,
     Result,
     Transcript,
@@ -17,7 +18,6 @@ from context_windows.exports.transcripts import (
     timestamp,
     walk,
 )
-from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
 
 _USAGE_NAMES = {
     "input": "promptTokenCount",

@@ -15,13 +15,13 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.chat_apps import read_sharegpt
-from context_windows.exports.transcripts import timestamp
 from context_windows.formats import PARTS, FormatError, recognise
 from context_windows.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
 from context_windows.formats.turns import message_members
 from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import MessageBody
+from context_windows.readers.chat_apps import read_sharegpt
+from context_windows.readers.transcripts import timestamp
 
 # The names of columns, the best first. Case and underscores do not count, so `chatId` is `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_windows.compaction.requests import typed_texts
+from context_windows.compaction.user_requests import typed_texts
 from context_windows.messages.file_stubs import SIGN
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
@@ -25,7 +25,7 @@ from context_windows.window.identifiers import (
     in_text,
 )
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES, Item, MessageItem
-from context_windows.window.lists import (
+from context_windows.window.list_entries import (
     HEADING_TOKENS,
     LINE_TOKENS,
     NOTES_HEADING_TOKENS,

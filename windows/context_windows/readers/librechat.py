@@ -4,15 +4,15 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.transcripts import (
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.transcripts import (
     Transcript,
     newest_leaf,
     objects,
     timestamp,
     walk,
 )
-from context_windows.formats.dialects.openai import arguments_value
-from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
 
 
 class _Message(msgspec.Struct, rename="camel"):

@@ -6,7 +6,7 @@ import msgspec
 
 from context_windows import formats
 from context_windows.api.settings import Settings
-from context_windows.compaction.replay import Checkpoint
+from context_windows.compaction.history_replay import Checkpoint
 from context_windows.messages.rewrites import Rewrite
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item

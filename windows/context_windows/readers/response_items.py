@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from context_windows.exports.transcripts import Transcript, objects
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, string_or_empty
+from context_windows.readers.transcripts import Transcript, objects
 
 CALLS = ("function_call", "custom_tool_call", "local_shell_call", "tool_search_call")
 RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_output")

@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports import response_items
-from context_windows.exports.response_items import CALLS, RESULTS
-from context_windows.exports.transcripts import Position, Result, Transcript, objects, timestamp
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers import response_items
+from context_windows.readers.response_items import CALLS, RESULTS
+from context_windows.readers.transcripts import Position, Result, Transcript, objects, timestamp
 
 _SUMMARIES = ("compaction", "compaction_summary")
 _APP_TEXT = re.compile(r"<[a-z_]{1,40}[ >]|# AGENTS\.md instructions")

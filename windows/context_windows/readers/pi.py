@@ -4,9 +4,9 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.rows import InvalidRecord
-from context_windows.exports.transcripts import Position, Transcript, timestamp
 from context_windows.messages.shapes import string_or_empty
+from context_windows.readers.rows import InvalidRecord
+from context_windows.readers.transcripts import Position, Transcript, timestamp
 
 _BOOKKEEPING = ("model_change", "thinking_level_change", "session_info", "label", "custom")
 _USAGE_NAMES = {

@@ -11,16 +11,16 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports import response_items
-from context_windows.exports.transcripts import (
+from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.shapes import object_or_empty, string_or_empty
+from context_windows.readers import response_items
+from context_windows.readers.transcripts import (
     Transcript,
     newest_leaf,
     objects,
     timestamp,
     walk,
 )
-from context_windows.formats.dialects.openai import arguments_value
-from context_windows.messages.shapes import object_or_empty, string_or_empty
 
 _STEP = re.compile(r'<details type="(reasoning|tool_calls|code_interpreter)"')
 _ATTRIBUTE = re.compile(r' (id|name|arguments|result|output)="([^"]*+)"')

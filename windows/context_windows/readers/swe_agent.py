@@ -4,9 +4,9 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.transcripts import Transcript
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import string_or_empty
+from context_windows.readers.transcripts import Transcript
 
 
 class _Function(msgspec.Struct):

@@ -12,9 +12,9 @@ from typing import Annotated, Any
 
 import msgspec
 
-from context_windows.exports.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, string_or_empty
+from context_windows.readers.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 
 # ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
 

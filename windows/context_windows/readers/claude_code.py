@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from context_windows.exports.transcripts import Position, Result, Transcript, objects, timestamp
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.transcripts import Position, Result, Transcript, objects, timestamp
 
 _APP_TEXTS = (
     *("<local-command-", "<bash-stdout>", "<bash-stderr>", "<task-notification>"),

@@ -31,7 +31,11 @@ from typing import IO, Any, cast
 import msgspec
 
 from context_windows.errors import InvalidFileError, InvalidInputError
-from context_windows.exports import (
+from context_windows.formats import FormatError
+from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
+from context_windows.preparation.new_messages import read_message
+from context_windows.readers import (
     chat_apps,
     claude_code,
     codex,
@@ -41,7 +45,7 @@ from context_windows.exports import (
     pi,
     swe_agent,
 )
-from context_windows.exports.rows import (
+from context_windows.readers.rows import (
     CHAT_IDS,
     ROLES,
     SPEAKERS,
@@ -51,11 +55,7 @@ from context_windows.exports.rows import (
     column,
     keep_in_metadata,
 )
-from context_windows.exports.transcripts import AppCompaction, Transcript
-from context_windows.formats import FormatError
-from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
-from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
-from context_windows.preparation.new_messages import read_message
+from context_windows.readers.transcripts import AppCompaction, Transcript
 
 LINE_BYTES_MAX = 2 << 30
 """Maximum length of a line, enough for a conversation with hundreds of photos. Longer lines are
