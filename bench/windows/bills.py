@@ -15,7 +15,7 @@ import msgspec
 
 from context_node.state.shard.commands import AppendMessages, Defaults
 from context_windows import formats
-from context_windows.formats.usage import input_tokens, is_summed
+from context_windows.formats.reading.usage import input_tokens, is_summed
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import CALL, OTHER, REASONING, RESULT, Piece, to_pieces
 from context_windows.models.catalog import model_profile

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from context_windows.errors import InvalidFileError
-from context_windows.formats.usage import read_usage
+from context_windows.formats.reading.usage import read_usage
 from context_windows.readers.files import Conversation, ConversationFile, open_conversations
 
 Json = dict[str, Any]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.preamble import write_tools
+from context_windows.formats.writing.preamble import write_tools
 from contextstore import Context, Policy, Store, history_tools
 from support.clients.history_calls import LOG, MISTAKES, fill
 from support.nodes.processes import RunningNode

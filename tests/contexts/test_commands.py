@@ -76,7 +76,7 @@ from context_node.state.shard.loads import (
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
 from context_node.state.window.stored_items import info_decoder, info_encoder
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 from context_windows.messages.parts import CALL, TEXT, PartInfo
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_windows.formats import write_window
-from context_windows.formats.cache_marks import RECALLED, count_marks
+from context_windows.formats.writing.cache_marks import RECALLED, count_marks
 from formats.conversations import conversations
 from formats.test_writer import MARK, Caller, call, follow, numbered, result, said, text
 from formats.validators import FORMATS, Submission, validate_all

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from context_windows import formats, tokens
 from context_windows.formats import ProviderWindow
-from context_windows.formats.preamble import check_tools, definitions
+from context_windows.formats.writing.preamble import check_tools, definitions
 from context_windows.messages.shapes import FormatError
 from formats import validators
 

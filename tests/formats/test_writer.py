@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
-from context_windows.formats.cache_marks import RECALLED
-from context_windows.formats.intake import Intake
+from context_windows.formats.writing.cache_marks import RECALLED
+from context_windows.formats.writing.intake import Intake
 from context_windows.messages.parts import CALL, to_pieces
 from context_windows.messages.rewrites import Rewrite
 from formats.conversations import conversations

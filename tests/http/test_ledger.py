@@ -11,7 +11,7 @@ from context_node.cluster.replication import usage_counts
 from context_node.state.api.usage import MODELS_MAX, Payer
 from context_node.state.shard.ledger import DAY_MS, Charge
 from context_node.storage.databases import ledger
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 from support.api.http_api import Api, text
 from support.compactors.compacting_node import compacting_node
 from support.compactors.endpoints import chat, endpoint, json_responder

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.state.api.usage import MODELS_MAX, Sums, add_usage
-from context_windows.formats.usage import TokenUsage, read_usage
+from context_windows.formats.reading.usage import TokenUsage, read_usage
 from contextstore.core.messages import extract_messages
 from support.nodes.in_process import node_api
 

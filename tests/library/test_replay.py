@@ -15,7 +15,7 @@ from context_windows import Cache, fit
 from context_windows.api.settings import Arguments, Settings, read_settings
 from context_windows.compaction.history_replay import Replay
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
-from context_windows.formats.cache_marks import ANTHROPIC, OPENAI, marking_provider
+from context_windows.formats.writing.cache_marks import ANTHROPIC, OPENAI, marking_provider
 from context_windows.readers.files import Conversation, open_conversations
 from context_windows.readers.transcripts import AppCompaction
 from context_windows.replay import methods, scores

@@ -12,7 +12,7 @@ from context_windows.messages import binary, media, parts
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "windows/context_windows")
 OWNERS = ("messages", "state/messages", "formats", "readers")
-WITH_SCHEMAS = ("formats/preamble.py", "formats/repairs.py")
+WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")
 """These also have the names of JSON Schema."""
 FILES = {str(file.relative_to(top)): file for top in PACKAGES for file in top.rglob("*.py")}
 

@@ -29,7 +29,7 @@ from context_windows.errors import (
     InvalidPolicyError,
     WindowError,
 )
-from context_windows.formats.usage import Usage, read_usage
+from context_windows.formats.reading.usage import Usage, read_usage
 from context_windows.models.catalog import model_profile
 from context_windows.models.profiles import (
     ImageRate,

@@ -8,10 +8,10 @@ from typing import Any
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
-from context_windows.formats.acceptance import qualified_name
 from context_windows.formats.dialects.openai import arguments_value, foreign_members
 from context_windows.formats.dialects.responses import parse_message
-from context_windows.formats.message_fields import format_fields
+from context_windows.formats.reading.message_fields import format_fields
+from context_windows.formats.rules.acceptance import qualified_name
 from context_windows.messages.envelopes import PREFIX, Envelope
 
 __all__ = [

@@ -37,7 +37,7 @@ from context_node.vocabularies import needs_thread
 from context_windows import tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
-from context_windows.formats.preamble import (
+from context_windows.formats.writing.preamble import (
     referenced_tools,
 )
 from context_windows.messages.parts import (

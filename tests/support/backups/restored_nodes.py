@@ -15,8 +15,8 @@ from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restor
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PatchMetadata, ReadWindow
-from context_windows.formats.registry import FORMATS
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.registry import FORMATS
+from context_windows.formats.reading.usage import TokenUsage
 from context_windows.preparation.new_messages import NewMessage
 from support.api.service_calls import history, list_ids, message
 from support.fault_runs.node_lives import RANDOM_IDS, random_write

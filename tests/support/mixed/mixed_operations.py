@@ -18,7 +18,7 @@ from typing import Any
 from yarl import URL
 
 from context_windows import tokens
-from context_windows.formats.cache_marks import count_marks, without_marks
+from context_windows.formats.writing.cache_marks import count_marks, without_marks
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
 from support.api.http_api import Api

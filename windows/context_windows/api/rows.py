@@ -10,7 +10,7 @@ from types import NoneType
 from typing import Any
 
 from context_windows.errors import InvalidInputError
-from context_windows.formats.message_fields import KNOWN_FIELDS, STRUCTURED_FIELDS
+from context_windows.formats.reading.message_fields import KNOWN_FIELDS, STRUCTURED_FIELDS
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.preparation.new_messages import ROLES, MessageBody
 

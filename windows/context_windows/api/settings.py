@@ -14,7 +14,7 @@ from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
 from context_windows.errors import InvalidInputError, InvalidPolicyError
-from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
 from context_windows.models.catalog import model_profile
 from context_windows.models.profiles import ModelProfile

@@ -9,10 +9,13 @@
 into one shape, `arrangement` puts them into turns by the rules of `acceptance`, and `dialects`
 writes them. `begin` gives the same writer for a window that grows.
 
+`reading/` and `writing/` have the two directions, `dialects/` the shapes of each SDK, and `rules/`
+what a model accepts. The files beside them have the types that all of these share.
+
 Everything here is a function of its arguments: no I/O, clock or randomness.
 """
 
-from context_windows.formats.registry import (
+from context_windows.formats.reading.registry import (
     FORMATS,
     PARTS,
     WITH_CONTENT,
@@ -25,7 +28,7 @@ from context_windows.formats.registry import (
     with_metadata,
 )
 from context_windows.formats.turns import unknown_members
-from context_windows.formats.writer import (
+from context_windows.formats.writing.writer import (
     ProviderWindow,
     Step,
     Writer,

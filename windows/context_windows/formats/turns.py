@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX
 from context_windows.formats.originals import added_members
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import MEDIA, RESULT, Piece, part_kind
@@ -28,6 +27,10 @@ that a user speaks first, and all require it before a call."""
 
 RECEIVED_TEXT = "[results received]"
 """The model's turn between results and a user's words, where one message cannot have both."""
+
+
+CACHE_MARKS_MAX = 4
+"""Anthropic refuses a request with more `cache_control`, and Bedrock one with more cache points."""
 
 
 class Turn(msgspec.Struct, gc=False):

@@ -11,13 +11,13 @@ import msgspec
 from context_windows import formats, tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
-from context_windows.formats.preamble import (
+from context_windows.formats.reading.usage import UNKNOWN_MODEL
+from context_windows.formats.writing.preamble import (
     deferred_definitions,
     deferring_format,
     definitions,
     referenced_tools,
 )
-from context_windows.formats.usage import UNKNOWN_MODEL
 from context_windows.messages.compression import Compression, compressed
 from context_windows.messages.cuts import (
     WHOLE_TOKENS_MAX,

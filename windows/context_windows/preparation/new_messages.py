@@ -12,15 +12,15 @@ from msgspec import Meta
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
-from context_windows.formats.media_rules import unix_s
-from context_windows.formats.turns import message_members
-from context_windows.formats.usage import (
+from context_windows.formats.reading.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
     TokenUsage,
     is_summed,
     read_usage,
 )
+from context_windows.formats.rules.media_rules import unix_s
+from context_windows.formats.turns import message_members
 from context_windows.messages.parts import check_part
 from context_windows.messages.shapes import FormatError, object_or_empty
 from context_windows.preparation.fields import (

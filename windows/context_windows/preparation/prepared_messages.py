@@ -8,7 +8,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 from context_windows.messages.file_stubs import by_digests, key_member
 from context_windows.messages.parts import (
     CALL_AND_RESULT,

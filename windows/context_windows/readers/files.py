@@ -32,7 +32,7 @@ import msgspec
 
 from context_windows.errors import InvalidFileError, InvalidInputError
 from context_windows.formats import FormatError
-from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
 from context_windows.preparation.new_messages import read_message
 from context_windows.readers import (

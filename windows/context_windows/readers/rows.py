@@ -16,7 +16,11 @@ from typing import Any
 import msgspec
 
 from context_windows.formats import PARTS, FormatError, recognise
-from context_windows.formats.message_fields import CALL_FIELDS, STRUCTURED_FIELDS, format_fields
+from context_windows.formats.reading.message_fields import (
+    CALL_FIELDS,
+    STRUCTURED_FIELDS,
+    format_fields,
+)
 from context_windows.formats.turns import message_members
 from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import MessageBody

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
-from context_windows.formats.media_rules import unix_s
-from context_windows.formats.usage import read_usage
+from context_windows.formats.reading.usage import read_usage
+from context_windows.formats.rules.media_rules import unix_s
 from context_windows.messages.shapes import Part, object_or_empty
 
 

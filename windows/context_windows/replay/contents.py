@@ -12,7 +12,7 @@ import msgspec
 
 from context_windows import tokens
 from context_windows.api.settings import Settings
-from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, OPENING_CHARS_MIN
+from context_windows.formats.writing.cache_marks import LOOKBACK_BLOCKS, OPENAI, OPENING_CHARS_MIN
 from context_windows.messages.parts import CALL, RESULT, TEXT, Piece, to_pieces
 from context_windows.replay.needs import normalized, strings
 from context_windows.replay.prompt_caches import Prefixes, digest
@@ -119,7 +119,7 @@ class View:
         return None
 
     def marks(self, provider: str) -> list[int]:
-        """The blocks that `formats.cache_marks` marks, ascending."""
+        """The blocks that `formats.writing.cache_marks` marks, ascending."""
         turns = self._turns
         has_system = bool(turns) and turns[0].speaker == "system"
         marked = turns[:has_system]

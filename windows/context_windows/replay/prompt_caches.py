@@ -3,7 +3,7 @@
     blocks, cache = BlockReader("anthropic", model, tokenizer), PromptCache(ANTHROPIC)
     used = cache.serve(blocks.read(request))
 
-The rules and their sources are those of `formats.cache_marks`. A pause that is longer than
+The rules and their sources are those of `formats.writing.cache_marks`. A pause that is longer than
 `CACHE_LIFETIME_MS` empties the cache.
 """
 
@@ -15,7 +15,12 @@ import msgspec
 
 from context_windows import formats, tokens
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
-from context_windows.formats.cache_marks import LOOKBACK_BLOCKS, OPENAI, count_marks, without_marks
+from context_windows.formats.writing.cache_marks import (
+    LOOKBACK_BLOCKS,
+    OPENAI,
+    count_marks,
+    without_marks,
+)
 from context_windows.models.catalog import Model, profile_of
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 

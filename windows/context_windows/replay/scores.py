@@ -13,7 +13,7 @@ from typing import Any
 
 from context_windows import tokens
 from context_windows.api.settings import Settings
-from context_windows.formats.cache_marks import marking_provider
+from context_windows.formats.writing.cache_marks import marking_provider
 from context_windows.messages.parts import CALL, call_and_result
 from context_windows.preparation.histories import History
 from context_windows.replay import methods

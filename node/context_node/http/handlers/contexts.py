@@ -52,7 +52,7 @@ from context_node.state.api.requests import (
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView
 from context_windows.compaction.strategies import DEFAULT_NAME
-from context_windows.formats.preamble import check_instructions, check_tools, unwrapped
+from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
 from context_windows.messages.shapes import FormatError
 

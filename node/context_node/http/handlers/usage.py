@@ -11,7 +11,7 @@ from context_node.service.reads.ledger import Sums
 from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.usage import Payer
 from context_node.state.shard.ledger import DAY_MS, Charge
-from context_windows.formats.usage import UNKNOWN_MODEL
+from context_windows.formats.reading.usage import UNKNOWN_MODEL
 from context_windows.preparation.new_messages import parse_usage
 from context_windows.window.items import timestamp
 

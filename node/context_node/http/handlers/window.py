@@ -25,7 +25,7 @@ from context_node.state.api.requests import (
     Usage,
 )
 from context_node.state.api.views import ContextView, WindowJson
-from context_windows.formats.usage import input_tokens, is_summed
+from context_windows.formats.reading.usage import input_tokens, is_summed
 from context_windows.messages.shapes import FormatError
 
 routes = Routes("Window", errors=WRITE_ERRORS)

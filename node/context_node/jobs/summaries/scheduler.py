@@ -54,7 +54,12 @@ from context_node.storage.errors import StorageError
 from context_windows.compaction.compactors import Compactor, Summarize
 from context_windows.compaction.plan import Plan, is_above_trigger, resolve_ratios
 from context_windows.compaction.shortening import shorten
-from context_windows.formats.usage import COUNT_MAX, MODEL_CHARACTERS_MAX, TokenUsage, read_usage
+from context_windows.formats.reading.usage import (
+    COUNT_MAX,
+    MODEL_CHARACTERS_MAX,
+    TokenUsage,
+    read_usage,
+)
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import Item, live_item
 from context_windows.window.ranges import Range, without

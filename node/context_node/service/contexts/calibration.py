@@ -77,9 +77,9 @@ def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]
     `parts` are those of the last turn.
 
     An answer can take several passes of the model, and its usage then adds them up. Some usage says
-    so (`formats.usage`). That of OpenAI's hosted tools, of Anthropic's code execution and the AI
-    SDK's `totalUsage` does not, so the window is asked too. Taken for one window, such a sum would
-    evict most of it.
+    so (`formats.reading.usage`). That of OpenAI's hosted tools, of Anthropic's code execution and
+    the AI SDK's `totalUsage` does not, so the window is asked too. Taken for one window, such a sum
+    would evict most of it.
 
     A true count is as high if the app's tools cost as much as the window. Ignoring it does no harm:
     later reports are taken, when the window is larger.

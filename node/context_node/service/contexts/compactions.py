@@ -51,7 +51,7 @@ from context_node.state.window.stored_items import info_decoder
 from context_node.state.window.trials import Trial
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_windows.formats import PARTS
-from context_windows.formats.media_rules import unix_s
+from context_windows.formats.rules.media_rules import unix_s
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import encode_json, shown_part
 from context_windows.preparation.histories import History

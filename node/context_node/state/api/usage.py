@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 
 MODELS_MAX: Final = 32
 """Number of models that a context sums apart. Further ones are summed as `OTHER_MODELS`."""

@@ -60,7 +60,7 @@ from context_node.state.window.stored_items import info_decoder, info_encoder
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
-from context_windows.formats.usage import COUNT_MAX
+from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.preparation.prepared_messages import PreparedMessage

@@ -4,11 +4,17 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from context_windows.formats.acceptance import HISTORY
-from context_windows.formats.arrangement import Target, arrange
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect, shown_original
+from context_windows.formats.reading.registry import (
+    DIALECTS,
+    LISTS,
+    PARTS,
+    find_dialect,
+    shown_original,
+)
+from context_windows.formats.rules.acceptance import HISTORY, Target
 from context_windows.formats.turns import Arrangement, Seam, Turn
+from context_windows.formats.writing.arrangement import arrange
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_windows.messages.shapes import FormatError, Message
 

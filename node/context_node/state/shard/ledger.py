@@ -10,7 +10,7 @@ from typing import Final, Literal
 import msgspec
 
 from context_node.state.api.usage import Payer
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 
 DAY_MS: Final = 86_400_000
 

@@ -9,7 +9,7 @@ archives and backups copy them with its record. So their number and their size h
 
 import msgspec
 
-from context_windows.formats.usage import TokenUsage
+from context_windows.formats.reading.usage import TokenUsage
 
 OPEN_MS = 600_000
 """Time after its last save at which a message is sealed if a newer one exists, revision 1."""

@@ -9,9 +9,9 @@ one that passes a tool's `outputSchema`.
 from collections.abc import Iterable
 from typing import Any
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,

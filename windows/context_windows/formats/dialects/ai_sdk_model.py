@@ -6,11 +6,11 @@ Shapes: ai 7.1.5 (`prompt/content-part.ts`, `messages/validate-model-messages.ts
 from itertools import groupby
 from typing import Any
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.dialects.ai_sdk import provider_metadata
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

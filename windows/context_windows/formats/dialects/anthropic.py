@@ -10,10 +10,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX, Rules
 from context_windows.formats.omissions import AS_USER, Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
+    CACHE_MARKS_MAX,
     SYSTEM,
     USER,
     Arrangement,

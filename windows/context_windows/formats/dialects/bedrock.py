@@ -14,11 +14,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX, Rules
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
+    CACHE_MARKS_MAX,
     RECEIVED_TEXT,
     SYSTEM,
     USER,

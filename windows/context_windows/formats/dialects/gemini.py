@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

@@ -6,10 +6,10 @@ calls stand in `tool_calls` and often in the content again.
 
 from typing import Any
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.anthropic import thinking_block
 from context_windows.formats.dialects.responses import reasoning_item
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

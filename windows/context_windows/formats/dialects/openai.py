@@ -12,9 +12,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
 from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     RESPONSE_MEMBERS,

@@ -8,9 +8,9 @@ whatever the tool is; the others are kept as they are.
 from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects.openai import arguments_style, arguments_text, arguments_value
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

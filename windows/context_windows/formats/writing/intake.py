@@ -20,11 +20,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.arrangement import Target
 from context_windows.formats.dialects.anthropic import input_object
-from context_windows.formats.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
 from context_windows.formats.omissions import Omissions, Reason
-from context_windows.formats.repairs import Repairs
+from context_windows.formats.rules.acceptance import Target
+from context_windows.formats.rules.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
+from context_windows.formats.rules.repairs import Repairs
 from context_windows.formats.turns import ChangesWindow, Counts, Seam, left_out
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (

@@ -21,8 +21,7 @@ later mark the end themselves, write three more marks, and look back without a l
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX
-from context_windows.formats.turns import ASSISTANT, SYSTEM, USER, CrossesSeam
+from context_windows.formats.turns import ASSISTANT, CACHE_MARKS_MAX, SYSTEM, USER, CrossesSeam
 from context_windows.messages.shapes import Message, Part, compact, object_or_empty
 from context_windows.models.profiles import ModelProfile
 

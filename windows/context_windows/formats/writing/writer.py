@@ -23,23 +23,13 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from context_windows.formats.acceptance import CACHE_MARKS_MAX, HISTORY, find_rules
-from context_windows.formats.arrangement import Target, arrange
-from context_windows.formats.cache_marks import Marks, first_unsettled, marking_provider, with_marks
 from context_windows.formats.dialects import anthropic
-from context_windows.formats.intake import Intake, Measure, Taken, as_model_reads
 from context_windows.formats.omissions import Entry, Omissions, Reason
-from context_windows.formats.preamble import (
-    app_names,
-    count_marks,
-    instructions_message,
-    take_instructions,
-    unchanged_names,
-    write_tools,
-)
-from context_windows.formats.registry import DIALECTS, LISTS, PARTS, find_dialect
-from context_windows.formats.repairs import Repairs, without_top_union
+from context_windows.formats.reading.registry import DIALECTS, LISTS, PARTS, find_dialect
+from context_windows.formats.rules.acceptance import HISTORY, Target, find_rules
+from context_windows.formats.rules.repairs import Repairs, without_top_union
 from context_windows.formats.turns import (
+    CACHE_MARKS_MAX,
     SYSTEM,
     Arrangement,
     ChangesWindow,
@@ -50,6 +40,22 @@ from context_windows.formats.turns import (
     find_seams,
     first_held,
     limit_marks,
+)
+from context_windows.formats.writing.arrangement import arrange
+from context_windows.formats.writing.cache_marks import (
+    Marks,
+    first_unsettled,
+    marking_provider,
+    with_marks,
+)
+from context_windows.formats.writing.intake import Intake, Measure, Taken, as_model_reads
+from context_windows.formats.writing.preamble import (
+    app_names,
+    count_marks,
+    instructions_message,
+    take_instructions,
+    unchanged_names,
+    write_tools,
 )
 from context_windows.messages.parts import CALL, Piece, to_pieces
 from context_windows.messages.rewrites import Rewrite

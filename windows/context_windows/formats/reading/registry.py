@@ -5,7 +5,6 @@ import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.dialects import (
     ai_sdk,
     ai_sdk_model,
@@ -23,6 +22,7 @@ from context_windows.formats.originals import (
     rebuild_original,
     with_source_metadata,
 )
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     Arrangement,
     counted_members,

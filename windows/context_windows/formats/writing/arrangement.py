@@ -6,19 +6,19 @@ behind what a model has answered change nothing before that answer, unless they 
 its result.
 """
 
-from collections.abc import Mapping, Sequence
-from types import MappingProxyType
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any
 
-from context_windows.formats.acceptance import (
+from context_windows.formats.omissions import AS_USER, Omissions
+from context_windows.formats.reading.registry import sent_original
+from context_windows.formats.rules.acceptance import (
     Rules,
+    Target,
     qualified_name,
     request_id,
     tool_name,
 )
-from context_windows.formats.omissions import AS_USER, Omissions
-from context_windows.formats.registry import sent_original
-from context_windows.formats.templates import for_template
+from context_windows.formats.rules.templates import for_template
 from context_windows.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
@@ -48,116 +48,19 @@ from context_windows.messages.parts import (
     RESULT,
     TEXT,
     Piece,
-    Signature,
-    envelope_of,
     is_hosted,
     text_piece,
     to_pieces,
 )
-from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.messages.shapes import (
     NO_ID,
     Message,
-    Part,
     compact,
     source_format,
     string_or_empty,
 )
-from context_windows.models.catalog import model_profile
-from context_windows.models.profiles import ModelProfile
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
-
-
-class Target(NamedTuple):
-    """For whom messages are arranged."""
-
-    rules: Rules
-    rewrites: tuple[Rewrite, ...] = ()
-    """Those of the window."""
-    format: str = ""
-    """Of the request."""
-    tool_names: Mapping[str, str] = MappingProxyType({})
-    """By call id, for results in a history whose calls are elsewhere."""
-    alias: str | None = None
-    """The app's own name for the model, under which a server may sign its answers."""
-    app_names: Mapping[str, str] = MappingProxyType({})
-    """The app's own names of tools, by the names under which a model calls them."""
-
-    @property
-    def model(self) -> ModelProfile:
-        """The model that gets the request. Its name is empty if the caller has named none."""
-        return self.rules.model
-
-    @property
-    def is_claude(self) -> bool:
-        return self.model.provider == "anthropic" or self.format == "anthropic"
-
-    def may_be_from(self, provider: str) -> bool:
-        """Whether the model is this provider's, or no model is named."""
-        return not self.model.name or self.model.provider == provider
-
-    @property
-    def takes_tool_changes(self) -> bool:
-        """Whether Claude's changes of tools can be sent. They need system messages in the middle of
-        a conversation. Without a model, the app that wrote them knows best."""
-        has_place = not self.model.name or self.rules.system_messages == "before_answer"
-        return self.rules.is_history or (self.format == "anthropic" and has_place)
-
-    def _writer(self, message: Message) -> ModelProfile | None:
-        """The model that wrote a message, if its metadata says so."""
-        writer = message["metadata"].get("model")
-        return self._named(writer) if isinstance(writer, str) else None
-
-    def _named(self, name: str) -> ModelProfile:
-        return self.model if name == self.alias else model_profile(name)
-
-    def is_other_writer(self, message: Message) -> bool:
-        """Whether the message says that another model wrote it."""
-        writer = self._writer(message)
-        return bool(self.model.name) and writer is not None and writer.name != self.model.name
-
-    def reads(self, signature: Signature, piece: Piece) -> bool:
-        """Whether the model accepts the signature of a piece: it is its own, and what stood before
-        it still does."""
-        if envelope_of(piece):
-            is_own = self._named(signature.id).name == self.model.name
-            return is_own and self.format == "openai"
-        message = piece.message
-        is_bound = self.rules.thinking_bound_to_prefix and signature.provider == "anthropic"
-        if is_bound and self._is_before_rewrite(message, piece.position):
-            return False
-        came_in = source_format(message) or self.format
-        if is_bound and came_in.removesuffix("-model") != self.format.removesuffix("-model"):
-            return False  # Another SDK writes what stood before it in another way.
-        writer = self._writer(message)
-        if writer is None:
-            return True
-        if self.model.name:
-            return writer.name == self.model.name
-        return writer.provider == signature.provider
-
-    def _is_before_rewrite(self, message: Message, position: int) -> bool:
-        """Whether the model wrote a part for a window that has changed before it since, or for one
-        without the messages that came while it wrote."""
-        return position < message.get("overtaken", 0) or is_overtaken(
-            self.rewrites, message["seq"], message.get("window_version")
-        )
-
-    def takes(self, part: Part) -> bool:
-        """Whether a `custom` part of the AI SDK, such as `anthropic.message_start`, is for the
-        model's provider. Packages of others may refuse the whole conversation."""
-        provider = string_or_empty(part.get("kind")).partition(".")[0]
-        return part["type"] != "custom" or self.may_be_from(provider)
-
-    def shares_tools_with(self, message: Message) -> bool:
-        """Whether the tools that the writer's provider ran are the model's provider's too."""
-        writer = self._writer(message)
-        if not self.model.name:
-            return True
-        if writer is None:
-            return self.model.provider in ("anthropic", "openai")
-        return writer.has_maker_of(self.model)
 
 
 def arrange(

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from context_windows.formats.acceptance import Rules
 from context_windows.formats.omissions import Omissions
+from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,

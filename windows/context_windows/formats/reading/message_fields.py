@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from context_windows.formats.registry import PARTS
+from context_windows.formats.reading.registry import PARTS
 from context_windows.formats.turns import RESPONSE_MEMBERS
 
 CALL_FIELDS = ("tool_calls", "tool_call_id")

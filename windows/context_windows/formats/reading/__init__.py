@@ -1,0 +1,1 @@
+"""Reads the messages of every SDK, and the token usage in a provider's response."""

@@ -1,0 +1,1 @@
+"""Writes a window as a request. `writer` runs the steps that the other modules implement."""
