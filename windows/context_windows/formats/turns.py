@@ -1,9 +1,9 @@
 """What the arrangement makes and the dialects write: turns, in which each call has its results.
 
 A window can be cut at a seam between two messages, so that the messages on each side are written by
-themselves. The steps of the writer note in a `Seam` the little that later messages depend on.
-Invariant: a step that would change anything before the seam raises `CrossesSeam`. So `find_seams`
-only has to guess well: a bad guess costs time, never a wrong request.
+themselves. The steps of the writer note in a `Boundary` the little that later messages depend on.
+Invariant: a step that would change anything before the seam raises `CrossesBoundary`. So
+`find_boundaries` only has to guess well: a bad guess costs time, never a wrong request.
 """
 
 from array import array
@@ -51,7 +51,7 @@ class Arrangement(msgspec.Struct):
     """The turns behind a seam, for a dialect to write."""
 
     turns: list[Turn]
-    seam: "Seam"
+    boundary: "Boundary"
     """Its members for dialects stand before the turns. The dialect moves them."""
     waiting: Sequence[Piece] = ()
     """Calls at the end without a result."""
@@ -209,11 +209,11 @@ def are_of_one_message(pieces: Sequence[Piece]) -> bool:
 # --- seams --------------------------------------------------------------------------------------
 
 
-class CrossesSeam(Exception):
+class CrossesBoundary(Exception):
     """A message changes what is written for one before the seam."""
 
 
-class ChangesWindow(CrossesSeam):
+class ChangesWindow(CrossesBoundary):
     """The change may reach every earlier message, so an earlier seam does not help."""
 
 
@@ -266,7 +266,7 @@ class LastTurn(NamedTuple):
     has_calls: bool = False
 
 
-class Seam(msgspec.Struct, array_like=True):
+class Boundary(msgspec.Struct, array_like=True):
     """What the messages before a seam mean for those behind it. The steps get a copy, and move it
     behind the messages that they write. Its values are replaced, never changed."""
 
@@ -301,7 +301,7 @@ class Seam(msgspec.Struct, array_like=True):
         return sum([each.size_bytes for each in tallies]) + 300 * len(self.running_calls)
 
 
-def find_seams(messages: Sequence[Message], last: int) -> Iterator[int]:
+def find_boundaries(messages: Sequence[Message], last: int) -> Iterator[int]:
     """Up to three positions in `[1, last]` before which a seam is likely to hold, latest first.
 
     Most formats allow one where the model begins or ends to speak. Some allow one between two

@@ -13,7 +13,7 @@ from context_windows.formats.reading.registry import (
     shown_original,
 )
 from context_windows.formats.rules.acceptance import HISTORY, Target
-from context_windows.formats.turns import Arrangement, Seam, Turn
+from context_windows.formats.turns import Arrangement, Boundary, Turn
 from context_windows.formats.writing.arrangement import arrange
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_windows.messages.shapes import FormatError, Message
@@ -43,15 +43,15 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
         return found
     target = Target(HISTORY, tool_names=_tool_names(messages))
     written: list[Traced] = []
-    names = Seam().names  # Ids stay unique across the groups.
+    names = Boundary().names  # Ids stay unique across the groups.
     for is_foreign, run in groupby(found, lambda each: each.message is None):
         if is_foreign:
-            arranged = arrange([each.origin for each in run], target, Seam(), Omissions())
+            arranged = arrange([each.origin for each in run], target, Boundary(), Omissions())
             for turns in _by_message(arranged.turns):
-                seam = Seam()
-                seam.names = names
-                written += _derived(Arrangement(turns, seam), format)
-                names = seam.names
+                boundary = Boundary()
+                boundary.names = names
+                written += _derived(Arrangement(turns, boundary), format)
+                names = boundary.names
         else:
             written += run
     return written

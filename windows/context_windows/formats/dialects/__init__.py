@@ -3,6 +3,6 @@
 Each has `parse_message(message)`, its reverse `build_message(message, style)` for the
 `detect_style(message)`, and `build_body(arranged, rules, omitted)`.
 
-`build_body` writes the turns behind `arranged.seam`. A dialect that looks at earlier elements notes
-in the seam what it needs of them, and raises `CrossesSeam` where it would change one.
+`build_body` writes the turns behind `arranged.boundary`. A dialect that looks at earlier elements
+notes in the seam what it needs of them, and raises `CrossesBoundary` where it would change one.
 """

@@ -18,7 +18,7 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    Seam,
+    Boundary,
     left_out,
     request_members,
 )
@@ -87,26 +87,26 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
         if derived:
             messages += _derived(derived, turn.speaker, omitted)
         origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
-    seam = arranged.seam
-    _number_ids(messages, origins, seam, omitted)
+    boundary = arranged.boundary
+    _number_ids(messages, origins, boundary, omitted)
     if rules.system_messages == "before_answer":
         pairs = zip(origins, messages, strict=True)
         systems = [origin for origin, message in pairs if message["role"] == SYSTEM]
-        messages = system_before_user(messages, systems, seam, omitted)
+        messages = system_before_user(messages, systems, boundary, omitted)
     if rules.calls_follow_user:
-        messages = _with_users_before_calls(messages, origins, seam, omitted)
+        messages = _with_users_before_calls(messages, origins, boundary, omitted)
     if messages:
-        seam.role = messages[-1]["role"]
+        boundary.role = messages[-1]["role"]
     return {"messages": messages}
 
 
 def _with_users_before_calls(
-    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
+    messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> list[dict[str, Any]]:
     """A user's text between two messages of the model, where the second one begins with a call.
     They cannot be joined: the app may go on with the last one, under its id."""
     settled: list[dict[str, Any]] = []
-    is_behind_text = bool(seam.of_dialect)
+    is_behind_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
         is_model = message["role"] == ASSISTANT
         if is_behind_text and is_model and _has_call(message["parts"]):
@@ -115,7 +115,7 @@ def _with_users_before_calls(
             omitted.add_message(origin, "placeholder_added", f"{OPENING_TEXT} added before it")
         settled.append(message)
         is_behind_text = is_model and not _has_call(message["parts"][-1:])
-    seam.of_dialect = is_behind_text
+    boundary.of_dialect = is_behind_text
     return settled
 
 
@@ -390,11 +390,11 @@ def _id_by_position(message: Message) -> str:
 
 
 def _number_ids(
-    messages: list[dict[str, Any]], origins: list[Message], seam: Seam, omitted: Omissions
+    messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> None:
     """Ids are the keys of a screen's list, so each is there once."""
-    earlier, counts = seam.names, dict[str, int]()
-    seam.names = earlier.plus(message["id"] for message in messages)
+    earlier, counts = boundary.names, dict[str, int]()
+    boundary.names = earlier.plus(message["id"] for message in messages)
     for message, origin in zip(messages, origins, strict=True):
         given = message["id"]
         counts[given] = count = (counts.get(given) or earlier.count(given)) + 1

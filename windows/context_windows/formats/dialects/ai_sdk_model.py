@@ -16,7 +16,7 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    CrossesSeam,
+    CrossesBoundary,
     Turn,
     has_foreign_media,
     left_out,
@@ -41,7 +41,7 @@ build_message = anthropic.build_message
 
 def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
-    seam = arranged.seam
+    boundary = arranged.boundary
     written: list[tuple[str, list[Piece], list[Part]]] = []
     for turn in arranged.turns:
         content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
@@ -53,9 +53,9 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
         if content:
             written.append((turn.speaker, list(turn.pieces), content))
         joins = bool(content) and turn.speaker == ASSISTANT and _joins(turn, rules)
-        while joins and (written[-2][0] if len(written) > 1 else seam.role) == ASSISTANT:
+        while joins and (written[-2][0] if len(written) > 1 else boundary.role) == ASSISTANT:
             if len(written) == 1:
-                raise CrossesSeam
+                raise CrossesBoundary
             _, pieces, content = written.pop()
             written[-1][1].extend(pieces)
             written[-1][2].extend(content)
@@ -65,9 +65,9 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     messages = [_message(*each, omitted) for each in written]
     if rules.system_messages == "before_answer":
         systems = [pieces[0].message for role, pieces, _ in written if role == SYSTEM]
-        messages = system_before_user(messages, systems, seam, omitted)
+        messages = system_before_user(messages, systems, boundary, omitted)
     if messages:
-        seam.role = messages[-1]["role"]
+        boundary.role = messages[-1]["role"]
     return {"messages": messages}
 
 

@@ -18,9 +18,9 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    CrossesSeam,
+    Boundary,
+    CrossesBoundary,
     Marked,
-    Seam,
     Turn,
     count_controls,
     has_foreign_media,
@@ -90,29 +90,33 @@ class _Before(NamedTuple):
     """Whether the last message stays apart from one of the same role."""
     waiting_runs: frozenset[str] = frozenset()
     half_runs: frozenset[str] = frozenset()
-    """See `_half_runs`. `Seam.names` has the ids of all runs."""
+    """See `_half_runs`. `Boundary.names` has the ids of all runs."""
 
 
 def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
     none."""
-    seam = arranged.seam
-    before = msgspec.convert(seam.of_dialect or (), _Before)
+    boundary = arranged.boundary
+    before = msgspec.convert(boundary.of_dialect or (), _Before)
     system: list[Part] = []
     systems: list[Message] = []
     written: list[tuple[str, list[Piece], list[Part]]] = []
-    halves, waiting = _half_runs(arranged.turns, before, seam)
+    halves, waiting = _half_runs(arranged.turns, before, boundary)
     for turn in arranged.turns:
         speaker = turn.speaker
         blocks = _blocks(turn.pieces, speaker, omitted, halves)
-        if speaker == SYSTEM and not (written or seam.role) and rules.system_messages != "anywhere":
+        if (
+            speaker == SYSTEM
+            and not (written or boundary.role)
+            and rules.system_messages != "anywhere"
+        ):
             system += blocks
             continue
         if not blocks and speaker == USER:
             blocks = [{"type": "text", "text": left_out(turn.pieces)}]
-        may_join = blocks and not written and seam.role == speaker
+        may_join = blocks and not written and boundary.role == speaker
         if may_join and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
-            raise CrossesSeam
+            raise CrossesBoundary
         if blocks and written and written[-1][0] == speaker and _joins(written[-1][1], turn, rules):
             written[-1][1].extend(turn.pieces)
             written[-1][2].extend(blocks)
@@ -123,14 +127,14 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
             results = [_result(result, omitted) for result in turn.results]
             written.append((USER, list(turn.results), results))
     messages = [_message(*each, omitted) for each in written]
-    if (systems or seam.role == SYSTEM) and not rules.is_history:
-        messages = system_before_user(messages, systems, seam, omitted)
+    if (systems or boundary.role == SYSTEM) and not rules.is_history:
+        messages = system_before_user(messages, systems, boundary, omitted)
     arranged.marked += _marked(system, written, omitted)
     is_apart = before.is_apart
     if written:
-        seam.role, pieces, _ = written[-1]
-        is_apart = _is_apart(pieces[-1], seam.role)
-    seam.of_dialect = _Before(is_apart, waiting, halves)
+        boundary.role, pieces, _ = written[-1]
+        is_apart = _is_apart(pieces[-1], boundary.role)
+    boundary.of_dialect = _Before(is_apart, waiting, halves)
     return {"system": system or "", "messages": messages}
 
 
@@ -227,7 +231,7 @@ def _run_id(piece: Piece) -> str:
 
 
 def _half_runs(
-    turns: list[Turn], before: _Before, seam: Seam
+    turns: list[Turn], before: _Before, boundary: Boundary
 ) -> tuple[frozenset[str], frozenset[str]]:
     """The ids of Anthropic's own calls of which one half is missing for good, and of those that
     still wait (`pause_turn`). A call waits until a user speaks, or an answer brings its result."""
@@ -253,9 +257,9 @@ def _half_runs(
     if not (seen or given_up):
         return before.half_runs, before.waiting_runs
     halves = given_up | orphans
-    if not seen.isdisjoint(before.half_runs) or any(map(seam.names.count, halves)):
-        raise CrossesSeam
-    seam.names = seam.names.plus(seen)
+    if not seen.isdisjoint(before.half_runs) or any(map(boundary.names.count, halves)):
+        raise CrossesBoundary
+    boundary.names = boundary.names.plus(seen)
     return before.half_runs | halves, frozenset(waiting)
 
 
@@ -330,19 +334,22 @@ def input_object(value: Any) -> dict[str, Any]:
 
 
 def system_before_user(
-    messages: list[dict[str, Any]], systems: Sequence[Message], seam: Seam, omitted: Omissions
+    messages: list[dict[str, Any]],
+    systems: Sequence[Message],
+    boundary: Boundary,
+    omitted: Omissions,
 ) -> list[dict[str, Any]]:
     """Messages where system text must have an answer behind it, or nothing: the text is a user's if
     the answer was left out. `systems` are the stored messages of those with the role `system`."""
     # The app goes on with a user's message if the answer that was left out is the last message.
-    user_goes_on = seam.ends_with == ASSISTANT
+    user_goes_on = boundary.ends_with == ASSISTANT
     roles = [message["role"] for message in messages] + [USER if user_goes_on else ""]
-    if seam.role == SYSTEM and roles[0] == USER:
-        raise CrossesSeam
+    if boundary.role == SYSTEM and roles[0] == USER:
+        raise CrossesBoundary
     if user_goes_on and roles[-2:] == [SYSTEM, USER]:
-        seam.is_firm = False
+        boundary.is_firm = False
     stored = iter(systems)
-    has_begun = bool(seam.role)
+    has_begun = bool(boundary.role)
     settled = []
     for message, after in zip(messages, roles[1:], strict=True):
         origin = next(stored) if message["role"] == SYSTEM else None

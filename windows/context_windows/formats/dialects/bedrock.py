@@ -24,7 +24,7 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    CrossesSeam,
+    CrossesBoundary,
     Marked,
     Turn,
     has_foreign_media,
@@ -254,7 +254,7 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     writer = _Writer(arranged, rules, omitted)
     for turn in arranged.turns:
         writer.write(turn)
-    writer.move_seam()
+    writer.move_boundary()
     return {"system": writer.system, "messages": writer.messages}
 
 
@@ -272,13 +272,13 @@ class _Writer:
         """The last piece of the last message, if there is one."""
         self._names: Counter[str] = Counter()
         """Of the documents behind the seam."""
-        self._seam = arranged.seam
+        self._boundary = arranged.boundary
         self._marked = arranged.marked
 
-    def move_seam(self) -> None:
-        self._seam.names = self._seam.names.plus(self._names.elements())
+    def move_boundary(self) -> None:
+        self._boundary.names = self._boundary.names.plus(self._names.elements())
         if self.messages:
-            self._seam.role = self.messages[-1]["role"]
+            self._boundary.role = self.messages[-1]["role"]
 
     def write(self, turn: Turn) -> None:
         speaker = turn.speaker
@@ -346,8 +346,8 @@ class _Writer:
         """The list to which the speaker's next blocks are added."""
         if speaker == SYSTEM and not self._rules.is_history:
             return self.system
-        if not self.messages and speaker == self._seam.role:
-            raise CrossesSeam
+        if not self.messages and speaker == self._boundary.role:
+            raise CrossesBoundary
         last = self.messages[-1] if self.messages and not self._rules.is_history else None
         content: list[Part] = []
         if last and last["role"] == speaker:
@@ -405,7 +405,7 @@ class _Writer:
             return block
         words = re.sub(r"[^A-Za-z0-9()\[\]-]+", " ", given)[:NAME_CHARACTERS_MAX].strip()
         name = base = words or "document"
-        earlier = self._seam.names
+        earlier = self._boundary.names
         while name in self._names or earlier.count(name):
             self._names[base] += 1
             name = f"{base} ({self._names[base] + earlier.count(base)})"

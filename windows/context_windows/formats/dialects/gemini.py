@@ -20,7 +20,7 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    CrossesSeam,
+    CrossesBoundary,
     Turn,
     left_out,
     request_members,
@@ -219,13 +219,13 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
     config). `system_instruction` is None if there is none."""
     system: list[Part] = []
-    seam = arranged.seam
-    before = _outline(*seam.of_dialect) if seam.of_dialect else None
+    boundary = arranged.boundary
+    before = _outline(*boundary.of_dialect) if boundary.of_dialect else None
     contents = [before] if before else []
     for turn in arranged.turns:
         if turn.speaker == SYSTEM and rules.system_messages != "anywhere":
             if before:
-                raise CrossesSeam
+                raise CrossesBoundary
             for piece in turn.pieces:
                 if piece.kind != TEXT:
                     omitted.add_dropped(piece, "Gemini's system instruction holds text only")
@@ -239,7 +239,10 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     written = [_content(each, omitted) for each in contents if each is not before]
     if written:
         ends = contents[-1].pieces[:1] + contents[-1].pieces[-1:]
-        seam.of_dialect = contents[-1].role, [(each.kind, each.original and {}) for each in ends]
+        boundary.of_dialect = (
+            contents[-1].role,
+            [(each.kind, each.original and {}) for each in ends],
+        )
     return {"system_instruction": {"parts": system} if system else None, "contents": written}
 
 
@@ -275,7 +278,7 @@ def _say(contents: list[_Content], said: _Content, rules: Rules) -> None:
             joins = before.message is first.message or any(one.kind == CALL for one in said.pieces)
     if last and joins:
         if not last.parts:
-            raise CrossesSeam
+            raise CrossesBoundary
         last.pieces.extend(said.pieces)
         last.parts.extend(said.parts)
         if any(one.kind == CALL for one in said.pieces):  # The model may have spoken before, too.

@@ -16,7 +16,7 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    Seam,
+    Boundary,
     Turn,
     has_foreign_media,
     left_out,
@@ -217,12 +217,12 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
         else:
             answers.end_response()
             items += _said(turn, omitted)
-    answers.move(arranged.seam)
+    answers.move(arranged.boundary)
     return {"input": items}
 
 
 class _Before(NamedTuple):
-    """What stands before a seam. `Seam.names` has the ids of its reasoning and programs."""
+    """What stands before a seam. `Boundary.names` has the ids of its reasoning and programs."""
 
     newest_seq: int = 0
     """Of the results and others' messages of which something is sent."""
@@ -296,7 +296,7 @@ class _Answers:
     """
 
     def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
-        before = _Before(*arranged.seam.of_dialect or ())
+        before = _Before(*arranged.boundary.of_dialect or ())
         newest, last, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
         answers: list[int] = [last]
@@ -313,12 +313,12 @@ class _Answers:
         }
         """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
         result takes its call and that call's reasoning away from the other calls."""
-        self._earlier_ids = arranged.seam.names
+        self._earlier_ids = arranged.boundary.names
         self._ids: set[str] = set()
 
-    def move(self, seam: Seam) -> None:
-        seam.names = self._earlier_ids.plus(self._ids)
-        seam.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
+    def move(self, boundary: Boundary) -> None:
+        boundary.names = self._earlier_ids.plus(self._ids)
+        boundary.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
 
     def _is_sent(self, name: object) -> bool:
         """Whether reasoning with this id, or a program with this call id, is in the request."""

@@ -18,9 +18,9 @@ from context_windows.formats.turns import (
     RECEIVED_TEXT,
     SYSTEM,
     USER,
-    CrossesSeam,
+    Boundary,
+    CrossesBoundary,
     LastTurn,
-    Seam,
     Turn,
     left_out,
 )
@@ -33,12 +33,14 @@ CONTINUE_TEXT = "[continue %s]"
 template prints all tools before each message that equals the last one."""
 
 
-def for_template(turns: Iterable[Turn], rules: Rules, seam: Seam, omitted: Omissions) -> list[Turn]:
+def for_template(
+    turns: Iterable[Turn], rules: Rules, boundary: Boundary, omitted: Omissions
+) -> list[Turn]:
     """The turns in the template's shape. System text must stand at the beginning only."""
-    shape = _Shape(rules, seam.template_turn, omitted)
+    shape = _Shape(rules, boundary.template_turn, omitted)
     for turn in turns:
         shape.add(turn)
-    seam.template_turn = shape.last()
+    boundary.template_turn = shape.last()
     return shape.turns
 
 
@@ -94,7 +96,7 @@ class _Shape:
         pieces = turn.pieces
         if self.last() == (turn.speaker, False):
             if not self.turns:
-                raise CrossesSeam
+                raise CrossesBoundary
             self._omitted.add_message(
                 self.turns[-1].message, "joined", "joined to the message behind it"
             )

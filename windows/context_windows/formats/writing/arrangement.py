@@ -25,9 +25,9 @@ from context_windows.formats.turns import (
     SYSTEM,
     USER,
     Arrangement,
-    CrossesSeam,
+    Boundary,
+    CrossesBoundary,
     LastTurn,
-    Seam,
     Turn,
     unknown_members,
 )
@@ -64,13 +64,13 @@ _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "mod
 
 
 def arrange(
-    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
+    messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
 ) -> Arrangement:
     """Put the messages behind a seam into turns, each result to its call, and system text where it
-    may stand. Moves the seam. Raises `CrossesSeam`."""
+    may stand. Moves the seam. Raises `CrossesBoundary`."""
     turns: list[Turn] = []
-    calls = Calls(target, seam, omitted)
-    arrivals = Arrivals(messages, seam, omitted)
+    calls = Calls(target, boundary, omitted)
+    arrivals = Arrivals(messages, boundary, omitted)
     for message in messages:
         speaker = _SPEAKERS.get(message["role"], USER)
         if arrivals.pending:
@@ -109,8 +109,8 @@ def arrange(
             if kind == OTHER and not target.takes(piece.part):
                 piece.is_refused = True
             by = ASSISTANT if kind == CALL or _is_program_item(piece) else speaker
-            if kind == CALL and not turns and seam.turn == (ASSISTANT, False):
-                raise CrossesSeam  # It would continue that turn.
+            if kind == CALL and not turns and boundary.turn == (ASSISTANT, False):
+                raise CrossesBoundary  # It would continue that turn.
             joined = None
             if turn is None and by == ASSISTANT and turns:
                 joined = _continued(turns[-1], piece)
@@ -128,10 +128,10 @@ def arrange(
                 turn.calls.append(piece)
                 calls.ask(piece, turn)
     may_go_on = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
-    seam.is_firm = not (may_go_on or arrivals.pending)
+    boundary.is_firm = not (may_go_on or arrivals.pending)
     arrivals.announce(turns)
-    calls.move_seam()
-    return _finished(turns, target, seam, omitted)
+    calls.move_boundary()
+    return _finished(turns, target, boundary, omitted)
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
@@ -265,10 +265,12 @@ def _loose_reasoning(last: Turn) -> list[Piece]:
     return loose
 
 
-def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions) -> Arrangement:
+def _finished(
+    turns: list[Turn], target: Target, boundary: Boundary, omitted: Omissions
+) -> Arrangement:
     rules = target.rules
     if rules.is_history:
-        return Arrangement([turn for turn in turns if turn.pieces or turn.calls], seam)
+        return Arrangement([turn for turn in turns if turn.pieces or turn.calls], boundary)
     for turn in turns:
         for piece in turn.pieces:
             if piece.kind == REASONING:
@@ -277,7 +279,7 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
                 _drop_reasoning_of_cuts(turn, omitted)
                 break
     turns = [turn for turn in turns if turn.pieces]
-    waiting = _close(turns, seam, omitted)
+    waiting = _close(turns, boundary, omitted)
     if waiting:  # so that the results can be appended
         last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
         if rules.thinking_bound_to_prefix and any(piece.signature for piece in turns[last].pieces):
@@ -287,37 +289,37 @@ def _finished(turns: list[Turn], target: Target, seam: Seam, omitted: Omissions)
         for turn in turns[last + 1 :]:
             omitted.add_message(turn.message, "moved", "moved before the calls that wait")
         turns.append(turns.pop(last))
-        seam.is_firm = False
+        boundary.is_firm = False
     others = [turn for turn in turns if not _changes_tools(turn)]
     systems = 0
-    while not seam.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
+    while not boundary.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
         systems += 1
     if rules.system_messages != "anywhere":
-        _place_system_text(others, systems, seam.turn, rules, omitted)
+        _place_system_text(others, systems, boundary.turn, rules, omitted)
     if len(others) < len(turns):
-        turns = _place_tool_changes(turns, seam, omitted)
-    if not seam.has_begun and systems < len(turns):
-        seam.has_begun, first = True, turns[systems]
+        turns = _place_tool_changes(turns, boundary, omitted)
+    if not boundary.has_begun and systems < len(turns):
+        boundary.has_begun, first = True, turns[systems]
         if first.speaker != USER and (rules.opens_with_user or first.calls):
             turns.insert(systems, _added_turn(OPENING_TEXT, seq=None, id="start"))
             omitted.add_message(
                 first.message, "placeholder_added", f"{OPENING_TEXT} added before it"
             )
     if turns:
-        seam.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
-        if seam.turn == (ASSISTANT, False):
-            _trim_answer(turns[-1].pieces[-1], target, seam, omitted)
+        boundary.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
+        if boundary.turn == (ASSISTANT, False):
+            _trim_answer(turns[-1].pieces[-1], target, boundary, omitted)
     if rules.chat_template or not rules.tools:
-        turns = for_template(turns, rules, seam, omitted)
-    seam.ends_with = _ends_with(turns, seam.ends_with)
-    return Arrangement(turns, seam, waiting)
+        turns = for_template(turns, rules, boundary, omitted)
+    boundary.ends_with = _ends_with(turns, boundary.ends_with)
+    return Arrangement(turns, boundary, waiting)
 
 
-def _trim_answer(last: Piece, target: Target, seam: Seam, omitted: Omissions) -> None:
+def _trim_answer(last: Piece, target: Target, boundary: Boundary, omitted: Omissions) -> None:
     """Claude refuses a request that ends with an answer's white space. The AI SDK trims it."""
     is_refused = last.kind == TEXT and last.text[-1:].isspace() and target.is_claude
     if is_refused and not target.format.startswith("ai-sdk"):
-        last.text, seam.is_firm = last.text.rstrip(), False
+        last.text, boundary.is_firm = last.text.rstrip(), False
         last.part = {**last.part, "text": last.text}
         omitted.add(last, "converted", "white space at the end of the last answer")
 
@@ -350,7 +352,7 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
             )
 
 
-def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
+def _close(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Piece]:
     """Give calls without a result a marker, but for those in the last turn: they still wait, and
     are returned. The app cannot run a program, so none is returned."""
     last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
@@ -362,7 +364,9 @@ def _close(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Piece]:
             if turn is last and call.part.get("item") != PROGRAM:
                 waiting.append(call)
             else:
-                seam.is_firm = seam.is_firm and turn is not last  # The program's calls may follow.
+                boundary.is_firm = (
+                    boundary.is_firm and turn is not last
+                )  # The program's calls may follow.
                 _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
                 omitted.add_message(call.message, "result_missing", _MARKER_ADDED, call.position)
     return waiting
@@ -374,7 +378,7 @@ def _place_system_text(
     """Make system text from `start` on a user's, where the model takes none."""
     is_between = rules.system_messages == "before_answer"
     if is_between and before.speaker == SYSTEM and _next_speaker(turns, 0) == USER:
-        raise CrossesSeam
+        raise CrossesBoundary
     for position in range(start, len(turns)):
         turn = turns[position]
         if turn.speaker != SYSTEM:
@@ -398,13 +402,13 @@ def _changes_tools(turn: Turn) -> bool:
     return turn.speaker == SYSTEM and any(map(_is_tool_change, turn.pieces))
 
 
-def _place_tool_changes(turns: list[Turn], seam: Seam, omitted: Omissions) -> list[Turn]:
+def _place_tool_changes(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Turn]:
     """The turns with each change of tools at the next position where Claude takes a system message:
     behind a user's message, and not before another one. The change has often outlived its own turn,
     and it can be neither a user's text nor part of the system prompt."""
     placed: list[Turn] = []
     held: list[Turn] = []
-    follows_user = seam.has_begun and seam.turn != (ASSISTANT, False)
+    follows_user = boundary.has_begun and boundary.turn != (ASSISTANT, False)
     for position, turn in enumerate(turns):
         (held if _changes_tools(turn) else placed).append(turn)
         if turn.speaker != SYSTEM:
@@ -421,7 +425,7 @@ def _place_tool_changes(turns: list[Turn], seam: Seam, omitted: Omissions) -> li
         omitted.add_message(
             turn.message, "tool_dropped", "a change of tools waits for the next message of a user"
         )
-        seam.is_firm = False
+        boundary.is_firm = False
     return placed
 
 
@@ -448,8 +452,8 @@ _Asked = list[tuple[Piece, Turn]]
 class Calls:
     """The calls of a window so far. They get their ids for the request here."""
 
-    def __init__(self, target: Target, seam: Seam, omitted: Omissions) -> None:
-        self._seam = seam
+    def __init__(self, target: Target, boundary: Boundary, omitted: Omissions) -> None:
+        self._boundary = boundary
         self._is_by_turn = target.rules.call_ids in ("any", "unchanged")
         self._rules = target.rules
         self._format, self._defined = target.format, target.app_names
@@ -471,7 +475,7 @@ class Calls:
         before = self._counts.get(given, 0)
         self._counts[given] = before + 1
         if not self._is_by_turn:
-            before += self._seam.calls.count(given)
+            before += self._boundary.calls.count(given)
         call.call_id = request_id(self._rules.call_ids, given, before)
         if call.call_id != given or given == NO_ID:
             self._omitted.add_message(call.message, "renamed", _RENAMED, call.position)
@@ -501,7 +505,7 @@ class Calls:
             return False
         if calls is None:
             is_approval = result.call_id in self._by_approval
-            if not is_approval and not self._seam.approvals.count(result.call_id):
+            if not is_approval and not self._boundary.approvals.count(result.call_id):
                 self._omitted.add(
                     result, "call_missing", "a result whose call is not in the window"
                 )
@@ -524,14 +528,14 @@ class Calls:
 
     def _with_settled(self, given: str, calls: _Asked | None) -> _Asked | None:
         """The calls that a result may answer, if the latest one behind the seam has its own."""
-        seam = self._seam
-        if seam.unanswered_calls.count(given):
-            raise CrossesSeam
-        if calls is not None or not seam.calls.count(given):
+        boundary = self._boundary
+        if boundary.unanswered_calls.count(given):
+            raise CrossesBoundary
+        if calls is not None or not boundary.calls.count(given):
             return calls
-        if given not in seam.running_calls:
-            raise CrossesSeam
-        call_id, name = seam.running_calls[given]
+        if given not in boundary.running_calls:
+            raise CrossesBoundary
+        call_id, name = boundary.running_calls[given]
         first = Piece(RESULT, {"status": "running"}, {}, 0)
         call = Piece(CALL, {}, {}, 0, call_id=call_id, name=name, results=(first,))
         return [(call, Turn(ASSISTANT, {}, []))]
@@ -545,12 +549,12 @@ class Calls:
             given = string_or_empty(part.get("toolCallId"))
             if calls := self._by_id.get(given):
                 self._by_approval[approval_id] = calls[-1]
-            elif self._seam.calls.count(given):
-                raise CrossesSeam
+            elif self._boundary.calls.count(given):
+                raise CrossesBoundary
         call, turn = self._by_approval.get(approval_id) or (None, None)
         if call is None or turn is None:
-            if self._seam.approvals.count(approval_id):
-                raise CrossesSeam
+            if self._boundary.approvals.count(approval_id):
+                raise CrossesBoundary
             self._omitted.add(
                 approval, "call_missing", "an approval whose call is not in the window"
             )
@@ -561,23 +565,23 @@ class Calls:
             reason = part.get("reason") or DENIED_TEXT
             _give(_result_for(call, approval.message, reason, is_error=True), call, turn)
 
-    def move_seam(self) -> None:
+    def move_boundary(self) -> None:
         """Note the calls in the seam. Those without a result must not have their marker yet."""
         if not self._by_id:
             return
-        seam = self._seam
+        boundary = self._boundary
         asked = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
-        seam.calls = seam.calls.plus(given for given, _ in asked)
+        boundary.calls = boundary.calls.plus(given for given, _ in asked)
         unanswered = (given for given, call in asked if not call.results)
-        seam.unanswered_calls = seam.unanswered_calls.plus(unanswered)
-        seam.approvals = seam.approvals.plus(self._by_approval)
-        if seam.running_calls or any(_is_running(call) for _, call in asked):
-            running = dict(seam.running_calls)
+        boundary.unanswered_calls = boundary.unanswered_calls.plus(unanswered)
+        boundary.approvals = boundary.approvals.plus(self._by_approval)
+        if boundary.running_calls or any(_is_running(call) for _, call in asked):
+            running = dict(boundary.running_calls)
             for given, call in asked:
                 running.pop(given, None)
                 if _is_running(call):
                     running[given] = call.call_id, call.name
-            seam.running_calls = running
+            boundary.running_calls = running
 
 
 def _first_open(calls: _Asked) -> tuple[Piece, Turn]:
@@ -615,14 +619,14 @@ class Arrivals:
     Invariant: an announcement stays as it is when the answer to it is appended.
     """
 
-    def __init__(self, messages: Sequence[Message], seam: Seam, omitted: Omissions) -> None:
+    def __init__(self, messages: Sequence[Message], boundary: Boundary, omitted: Omissions) -> None:
         self._omitted = omitted
         self._moved: set[int] = set()
         """The seqs of the messages behind which older ones stand."""
         self.pending: list[Piece] = []
         """Late results, until the next message decides about their announcement."""
         lowest: int | None = None
-        newest = seam.newest_seq
+        newest = boundary.newest_seq
         for message in reversed(messages):
             seq = message["seq"]
             if seq is None:
@@ -633,9 +637,9 @@ class Arrivals:
                 lowest = seq
             if seq > newest:
                 newest = seq
-        if seam.has_begun and lowest is not None and lowest <= seam.newest_seq:
-            raise CrossesSeam
-        seam.newest_seq = newest
+        if boundary.has_begun and lowest is not None and lowest <= boundary.newest_seq:
+            raise CrossesBoundary
+        boundary.newest_seq = newest
 
     def note(self, result: Piece, last: Turn) -> None:
         """Note a result that has found its call. `last` is the newest turn."""

@@ -21,7 +21,7 @@ later mark the end themselves, write three more marks, and look back without a l
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from context_windows.formats.turns import ASSISTANT, CACHE_MARKS_MAX, SYSTEM, USER, CrossesSeam
+from context_windows.formats.turns import ASSISTANT, CACHE_MARKS_MAX, SYSTEM, USER, CrossesBoundary
 from context_windows.messages.shapes import Message, Part, compact, object_or_empty
 from context_windows.models.profiles import ModelProfile
 
@@ -131,7 +131,7 @@ def with_marks(
 ) -> tuple[list[Element], Marks]:
     """The elements behind the settled part, with our marks, and the state behind the first
     `settled` of them. If they are the first, a system prompt that is no element of the request
-    must stand before them as one. Raises `CrossesSeam`."""
+    must stand before them as one. Raises `CrossesBoundary`."""
     marked, provider = list(elements), before.provider
     roles = [*map(_role, elements)]
     said = next((at for at, role in enumerate(roles) if role != SYSTEM), len(roles))
@@ -141,7 +141,7 @@ def with_marks(
     if (not is_first and has_apps != before.expects_apps) or (
         (settled or not is_first) and len(elements) - settled < 3
     ):
-        raise CrossesSeam
+        raise CrossesBoundary
     left = CACHE_MARKS_MAX - before.used - sum(apps)
 
     def mark(position: int, spare: int) -> bool:
@@ -164,7 +164,7 @@ def with_marks(
             place = next((at for at in reversed(range(block)) if mark(at, 1)), None)
         is_settled = block is not None and place is None and not is_first
         if is_settled != before.expects_block:
-            raise CrossesSeam
+            raise CrossesBoundary
     after = Marks(
         provider,
         before.used + count_marks(marked[:settled]),

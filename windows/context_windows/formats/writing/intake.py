@@ -3,7 +3,7 @@
     intake = Intake(target, None, omitted, measure, Repairs())
     for message in messages:
         intake.add(message)
-    arrange(intake.messages, target._replace(rewrites=intake.rewrites), seam, omitted)
+    arrange(intake.messages, target._replace(rewrites=intake.rewrites), boundary, omitted)
 
 This step works on stored parts, so it holds for every format, and for files in a message and in a
 tool's result alike. A note stands in place of a file, and `omitted` has each change. A message
@@ -25,7 +25,7 @@ from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.rules.acceptance import Target
 from context_windows.formats.rules.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
 from context_windows.formats.rules.repairs import Repairs
-from context_windows.formats.turns import ChangesWindow, Counts, Seam, left_out
+from context_windows.formats.turns import Boundary, ChangesWindow, Counts, left_out
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (
     GENERATED_IMAGE,
@@ -575,7 +575,7 @@ _SUMMARY_FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
 
 
 def as_model_reads(
-    messages: Sequence[Message], target: Target, seam: Seam, omitted: Omissions
+    messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
 ) -> Sequence[Message]:
     """The messages themselves if the model reads their newest summary, or if they have none. Else
     Claude's summary is a text, and the messages without cost before it are left out.
@@ -599,11 +599,11 @@ def as_model_reads(
     )
     # Servers of open models speak Anthropic's format too, but know no such block.
     is_read = is_read and not (provider == "anthropic" and target.model.is_open)
-    if seam.has_begun and (seam.has_unread_summary or not is_read):
+    if boundary.has_begun and (boundary.has_unread_summary or not is_read):
         raise ChangesWindow
     if is_read:
         return messages
-    seam.has_unread_summary = True
+    boundary.has_unread_summary = True
     kept = []
     for earlier in messages[:index]:
         if earlier.get("token_count") == 0 and earlier["role"] not in ("system", "developer"):

@@ -101,7 +101,7 @@ def take_instructions(arranged: Arrangement) -> dict[str, str]:
         return {}
     del arranged.turns[0]
     if not arranged.turns:
-        arranged.seam.ends_with = ""
+        arranged.boundary.ends_with = ""
     return {"instructions": "\n\n".join(piece.text for piece in pieces)}
 
 

@@ -32,12 +32,12 @@ from context_windows.formats.turns import (
     CACHE_MARKS_MAX,
     SYSTEM,
     Arrangement,
+    Boundary,
     ChangesWindow,
     Counts,
-    CrossesSeam,
+    CrossesBoundary,
     Room,
-    Seam,
-    find_seams,
+    find_boundaries,
     first_held,
     limit_marks,
 )
@@ -125,10 +125,10 @@ class _Run(msgspec.Struct):
 
 
 class _Saved(msgspec.Struct, array_like=True):
-    """A writer without what `begin` gives it, and with a checksum in place of `Seam.calls`."""
+    """A writer without what `begin` gives it, and with a checksum in place of `Boundary.calls`."""
 
     rewrites: tuple[Rewrite, ...]
-    seam: Seam
+    boundary: Boundary
     calls_checksum: int
     room: Room
     repairs: Repairs
@@ -143,7 +143,7 @@ class Writer(msgspec.Struct, frozen=True):
 
     _target: Target
     _measure: Measure
-    _seam: Seam
+    _boundary: Boundary
     _room: Room
     _repairs: Repairs
     _taken: Taken | None = None
@@ -169,7 +169,7 @@ class Writer(msgspec.Struct, frozen=True):
         """An estimate of the memory that a step's writer keeps."""
         sources = self._taken.citations.size_bytes if self._taken else 0
         instructions = len(compact(self._instructions)) if self._instructions else 0
-        return 1500 + self._seam.size_bytes + sources + instructions
+        return 1500 + self._boundary.size_bytes + sources + instructions
 
     def saved(self) -> bytes | None:
         """The position behind a settled message, for `restored`. None if it has words of a
@@ -178,8 +178,8 @@ class Writer(msgspec.Struct, frozen=True):
             return None
         saved = _Saved(
             self._target.rewrites,
-            replace(self._seam, calls=Counts()),
-            self._seam.calls.checksum(),
+            replace(self._boundary, calls=Counts()),
+            self._boundary.calls.checksum(),
             self._room,
             replace(self._repairs, tool_names=None),
             self._taken,
@@ -193,12 +193,12 @@ class Writer(msgspec.Struct, frozen=True):
         `saved`. `call_ids` are those of the calls before it; None if the writer saw others."""
         saved = msgspec.msgpack.decode(packed, type=_Saved)
         if saved.calls_checksum:
-            saved.seam.calls = Counts().plus(call_ids)
-        if saved.seam.calls.checksum() != saved.calls_checksum:
+            saved.boundary.calls = Counts().plus(call_ids)
+        if saved.boundary.calls.checksum() != saved.calls_checksum:
             return None
         target = self._target._replace(rewrites=saved.rewrites)
         repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
-        state = saved.seam, saved.room, repairs, saved.taken
+        state = saved.boundary, saved.room, repairs, saved.taken
         return Writer(target, self._measure, *state, _unplaced=saved.unplaced, _marks=saved.marks)
 
     def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
@@ -213,24 +213,24 @@ class Writer(msgspec.Struct, frozen=True):
             last = min(last, first_held(messages, self._room))
         if self._marks.provider:
             last = min(last, first_unsettled(messages))
-        for position in find_seams(messages, last):
+        for position in find_boundaries(messages, last):
             try:
                 run = self._run(messages[:position])
-                if run.arranged.seam.is_firm and run.arranged.seam.has_begun:
+                if run.arranged.boundary.is_firm and run.arranged.boundary.has_begun:
                     return self._step(position, run, run.writer._run(messages[position:]))
             except ChangesWindow:
                 break
-            except CrossesSeam:
+            except CrossesBoundary:
                 continue
         try:
             return self._step(0, None, self._run(messages))
-        except CrossesSeam:
+        except CrossesBoundary:
             return None
 
     def _run(self, messages: Sequence[Message]) -> _Run:
-        """Convert messages as if the window ended with them. Raises `CrossesSeam`."""
-        target, seam, omitted = self._target, copy(self._seam), Omissions()
-        messages = as_model_reads(messages, target, seam, omitted)
+        """Convert messages as if the window ended with them. Raises `CrossesBoundary`."""
+        target, boundary, omitted = self._target, copy(self._boundary), Omissions()
+        messages = as_model_reads(messages, target, boundary, omitted)
         repairs = copy(self._repairs)
         intake = Intake(target, self._taken, omitted, self._measure, repairs)
         if self._instructions:
@@ -239,16 +239,16 @@ class Writer(msgspec.Struct, frozen=True):
             intake.add(message)
         if intake.rewrites is not target.rewrites:
             target = target._replace(rewrites=intake.rewrites)
-        arranged = arrange(intake.messages, target, seam, omitted)
+        arranged = arrange(intake.messages, target, boundary, omitted)
         # The field for instructions cannot have a mark.
         has_field = target.format == "openai-responses" and not self._marks.provider
         field = take_instructions(arranged) if has_field else {}
         body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
-        writer = Writer(target, self._measure, seam, self._room, repairs, intake.taken())
+        writer = Writer(target, self._measure, boundary, self._room, repairs, intake.taken())
         return _Run(replace(writer, _marks=self._marks), arranged, body, omitted)
 
     def _step(self, count: int, settling: _Run | None, end: _Run) -> Step:
-        """The step that settles the `count` messages of `settling`. Raises `CrossesSeam`."""
+        """The step that settles the `count` messages of `settling`. Raises `CrossesBoundary`."""
         room, marked = self._room, settling.arranged.marked if settling else ()
         if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
             room = limit_marks(room, marked, end.arranged.marked)
@@ -266,13 +266,13 @@ class Writer(msgspec.Struct, frozen=True):
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
         waits_for = [call.call_id for call in end.arranged.waiting]
         calls = [_for_app(call, self._target) for call in end.arranged.waiting]
-        ends_with = end.arranged.seam.ends_with
+        ends_with = end.arranged.boundary.ends_with
         return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_marks(self, settling: _Run | None, end: _Run) -> Marks:
         """Put our cache marks into the bodies. Returns the state behind `settling`. Raises
-        `CrossesSeam`."""
-        name, first, is_first = self.list_name, (settling or end).body, not self._seam.has_begun
+        `CrossesBoundary`."""
+        name, first, is_first = self.list_name, (settling or end).body, not self._boundary.has_begun
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
         settled = [*system, *settling.body[name]] if settling else []
         elements = [*(settled or system), *end.body[name]]
@@ -290,7 +290,7 @@ class Writer(msgspec.Struct, frozen=True):
         """What a run from this position adds to the request, and all entries without a seq. The
         others stand in the order of their messages, which does not depend on the seams."""
         elements = run.body.pop(self.list_name)
-        members = {} if self._seam.has_begun else run.body
+        members = {} if self._boundary.has_begun else run.body
         if not (entries := run.omitted.entries()):
             return Written(members, elements), self._unplaced
         unplaced = {each for each in entries if each[0] is None and not each[4]}
@@ -319,7 +319,7 @@ def begin(
     too many pixels or pages. `alias` is the app's name for `model`. With `cache_marks`, the
     request has those that its provider needs. Raises `FormatError` for an unknown format."""
     if format == PARTS:
-        return Writer(Target(HISTORY, format=format), measure, Seam(), Room(0), Repairs())
+        return Writer(Target(HISTORY, format=format), measure, Boundary(), Room(0), Repairs())
     find_dialect(format)
     rules = find_rules(format, model or "")
     if images_max is not None:
@@ -347,7 +347,7 @@ def begin(
     room = Room(max(0, CACHE_MARKS_MAX - marks.used))
     first = instructions_message(instructions) if instructions else None
     written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
-    return Writer(target, measure, Seam(), room, repairs, None, first, written, _marks=marks)
+    return Writer(target, measure, Boundary(), room, repairs, None, first, written, _marks=marks)
 
 
 def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omissions) -> Any:
