@@ -57,13 +57,13 @@ class Caller:
             self._begin()
             return self.read(messages)
         self.writer = step.writer
-        self.position += step.settled_messages
-        settled, rest = step.settled, step.rest
-        members, elements = json.loads(json.dumps([settled.members, settled.elements]))
+        self.position += step.finalized_messages
+        finalized, rest = step.finalized, step.rest
+        members, elements = json.loads(json.dumps([finalized.members, finalized.elements]))
         assert self._members.keys().isdisjoint([*members, *rest.members])
         self._members |= members
         self._elements += elements
-        self._omitted += settled.omitted
+        self._omitted += finalized.omitted
         body = (
             self._members | rest.members | {self.writer.list_name: self._elements + rest.elements}
         )
@@ -146,7 +146,7 @@ def made_up(random: Random) -> list[Json]:
 @pytest.mark.generated
 @pytest.mark.parametrize("format", FORMATS)
 def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -> None:
-    settled = moves = 0
+    finalized = moves = 0
     for seed in range(examples(250)):
         random = Random(f"{format} {seed}")
         messages = made_up(random)
@@ -167,8 +167,8 @@ def test_any_slices_give_the_request_that_is_written_from_nothing(format: str) -
             assert caller.read(window) == write_window(window, *arguments, **settings), (seed, end)
             if seed % 2:
                 caller.move(window)
-        settled, moves = settled + caller.position, moves + caller.moves
-    assert settled and moves
+        finalized, moves = finalized + caller.position, moves + caller.moves
+    assert finalized and moves
 
 
 def ui_call(number: int) -> Json:
@@ -268,7 +268,9 @@ def test_tools_and_instructions_are_settled_once() -> None:
     second = first.writer.write(messages[:2])
     third = second.writer.write(messages[1:])
 
-    members = [[*step.settled.members, "|", *step.rest.members] for step in (first, second, third)]
+    members = [
+        [*step.finalized.members, "|", *step.rest.members] for step in (first, second, third)
+    ]
     assert members == [["tools", "|", "system"], ["system", "|"], ["|"]]
 
 
@@ -276,7 +278,7 @@ def test_tools_and_instructions_are_settled_once() -> None:
 def test_no_message_is_settled_beyond_the_callers_limit(format: str) -> None:
     messages = numbered([text("user"), text("assistant")] * 5)
 
-    assert begin(format).write(messages, settle_max=4).settled_messages == 4
+    assert begin(format).write(messages, finalize_max=4).finalized_messages == 4
 
 
 @pytest.mark.sampled

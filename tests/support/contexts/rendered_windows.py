@@ -35,12 +35,12 @@ def window_as(
         Variant(format, model, family, has_cache_marks=has_marks),
     )
     writer = variant.begin(metadata, Preamble(**settings))
-    step = writer.write(messages, settle_max=0)
+    step = writer.write(messages, finalize_max=0)
     assert step is not None
-    settled, rest = step.settled, step.rest
-    request = {writer.list_name: [*settled.elements, *rest.elements]}
-    omitted = [*settled.omitted, *rest.omitted, *never_joined(metadata)]
-    written = request | settled.members | rest.members | {"omitted": omitted}
+    finalized, rest = step.finalized, step.rest
+    request = {writer.list_name: [*finalized.elements, *rest.elements]}
+    omitted = [*finalized.omitted, *rest.omitted, *never_joined(metadata)]
+    written = request | finalized.members | rest.members | {"omitted": omitted}
     return msgspec.json.encode(written | json.loads(variant.encode(metadata, step)))
 
 

@@ -16,7 +16,7 @@ _decode = msgspec.json.Decoder().decode
 _decode_written = msgspec.json.Decoder(formats.Written).decode
 
 
-class Settled(NamedTuple):
+class Finalized(NamedTuple):
     """The beginning of a request, which later messages do not change. It is kept as JSON, so that
     each caller gets objects of its own."""
 
@@ -35,27 +35,27 @@ class Settled(NamedTuple):
 
 
 def write_request(
-    window: Checkpoint, settings: Settings, known: Settled | None
-) -> tuple[formats.ProviderWindow, Settled]:
+    window: Checkpoint, settings: Settings, known: Finalized | None
+) -> tuple[formats.ProviderWindow, Finalized]:
     """The request for a window, and the beginning that the next call can use. `known` is that of
     an earlier window."""
     origin = settings.request_key(), window.rewrites
     if known is None or known.origin != origin or window.items[: len(known.items)] != known.items:
-        known = Settled(origin, _begin(settings, window.rewrites))
+        known = Finalized(origin, _begin(settings, window.rewrites))
     new = window.items[len(known.items) :]
     step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in new])))
     if step is None:  # The new messages change what was settled.
         return write_request(window, settings, None)
-    settled = known.written
-    if step.settled != formats.Written():
-        settled += (_encode(step.settled),)
-    items = window.items[: len(known.items) + step.settled_messages]
-    whole = _joined([*settled, _encode(step.rest)])
+    finalized = known.written
+    if step.finalized != formats.Written():
+        finalized += (_encode(step.finalized),)
+    items = window.items[: len(known.items) + step.finalized_messages]
+    whole = _joined([*finalized, _encode(step.rest)])
     body = {**whole.members, step.writer.list_name: whole.elements}
     request = formats.ProviderWindow(
         body, whole.omitted, step.waits_for, step.waiting_calls, step.ends_with
     )
-    return request, Settled(origin, step.writer, items, settled)
+    return request, Finalized(origin, step.writer, items, finalized)
 
 
 def preamble_members(settings: Settings) -> dict[str, Any]:

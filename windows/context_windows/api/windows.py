@@ -15,7 +15,7 @@ from context_windows import formats
 from context_windows.api.cache import Cache
 from context_windows.api.format_detection import FormatsSeen, chosen_format, with_formats_of
 from context_windows.api.request_types import Format
-from context_windows.api.request_writer import Settled, preamble_members, write_request
+from context_windows.api.request_writer import Finalized, preamble_members, write_request
 from context_windows.api.results import FittedWindow, Omission, Removal
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
@@ -58,7 +58,7 @@ class _Cached(NamedTuple):
     """What the cache keeps of a history, so that a longer one can continue from it."""
 
     window: Checkpoint = Checkpoint()
-    request: Settled | None = None
+    request: Finalized | None = None
     formats: FormatsSeen = MappingProxyType({})
 
 
@@ -87,9 +87,9 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
         if detected.plan != plan:  # Deferred tools take more room in some formats.
             return fitted_window(messages, detected, cache)
         settings = detected
-    request, settled = write_request(end, settings, known)
+    request, finalized = write_request(end, settings, known)
     size_bytes = text_bytes(end.items) + sum([_objects_bytes(item.parts) for item in end.items])
-    cache.put(keys[-1], _Cached(end, settled, seen), size_bytes + settled.size_bytes)
+    cache.put(keys[-1], _Cached(end, finalized, seen), size_bytes + finalized.size_bytes)
 
     body, warnings = request.body, list(settings.warnings)
     if settings.format == formats.PARTS:

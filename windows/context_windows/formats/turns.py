@@ -356,18 +356,18 @@ class Room(NamedTuple):
     """The settled messages stay as they are if later ones leave them `[least, most]`."""
 
 
-def limit_marks(room: Room, settling: Sequence[Marked], rest: Sequence[Marked]) -> Room:
-    """Unmark the blocks that do not fit. Returns the room behind `settling`. Raises
+def limit_marks(room: Room, finalizing: Sequence[Marked], rest: Sequence[Marked]) -> Room:
+    """Unmark the blocks that do not fit. Returns the room behind `finalizing`. Raises
     `ChangesWindow` if a block that was settled earlier would lose or regain its marks.
 
     This keeps the marks for the prompt cache within the provider's limit. An app marks its newest
     message in each turn, and the marks stay in the history. A request keeps those of the system
     prompt, and then the newest.
     """
-    system = _fit([each for each in (*settling, *rest) if each.is_system], room.total).least
+    system = _fit([each for each in (*finalizing, *rest) if each.is_system], room.total).least
     total = room.total - system
     left = total - _fit([each for each in rest if not each.is_system], total).least
-    _, kept, most = _fit([each for each in settling if not each.is_system], left)
+    _, kept, most = _fit([each for each in finalizing if not each.is_system], left)
     if not room.least <= left - kept <= room.most:
         raise ChangesWindow
     return Room(total, room.least + kept, min(most, room.most + kept))

@@ -109,10 +109,10 @@ class Variant(NamedTuple):
         if self.format == formats.PARTS:
             return render_window(metadata, items, preamble)
         writer = self.begin(metadata, preamble)
-        step = writer.write([_decode(item.body) for item in items], settle_max=0)
+        step = writer.write([_decode(item.body) for item in items], finalize_max=0)
         assert step is not None
-        body = {**step.rest.members, writer.list_name: step.rest.elements, **step.settled.members}
-        body["omitted"] = step.settled.omitted + step.rest.omitted
+        body = {**step.rest.members, writer.list_name: step.rest.elements, **step.finalized.members}
+        body["omitted"] = step.finalized.omitted + step.rest.omitted
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
@@ -224,24 +224,24 @@ class Elements:
 
 
 class Array:
-    """A member of which a client keeps the beginning. It is valid until `settled` grows."""
+    """A member of which a client keeps the beginning. It is valid until `finalized` grows."""
 
-    def __init__(self, settled: Elements, rest: Sequence[bytes]) -> None:
-        self.name = settled.name.encode()
-        self.first, self.count = settled.first, settled.count + len(rest)
-        self._settled = settled
+    def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
+        self.name = finalized.name.encode()
+        self.first, self.count = finalized.first, finalized.count + len(rest)
+        self._finalized = finalized
         self._rest = rest
-        self._digests = list(accumulate(rest, _chained, initial=settled.digest(settled.count)))
+        self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
         """The digest of the first `count` elements."""
-        later = count - self._settled.count
-        return self._settled.digest(count) if later < 0 else self._digests[later]
+        later = count - self._finalized.count
+        return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
         """The prefixes that a later window probably has. A new message often changes only the last
         element, and seldom a settled one."""
-        counts = {self._settled.count, max(self._settled.count, self.count - 1), self.count}
+        counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
@@ -251,8 +251,8 @@ class Array:
 
     def read(self, position: int) -> list[bytes]:
         """The elements from this position on, with commas between them."""
-        pieces = self._settled.read(position)
-        if rest := self._rest[max(0, position - self._settled.count) :]:
+        pieces = self._finalized.read(position)
+        if rest := self._rest[max(0, position - self._finalized.count) :]:
             pieces.append(b",".join([b"", *rest] if pieces else rest))
         return pieces
 
@@ -443,9 +443,9 @@ class RenderedWindow:
                 if first:
                     return False
             else:
-                step, settled, rest = written
+                step, finalized, rest = written
                 self._writer = step.writer
-                self._settle(settled, bodies[start : start + step.settled_messages])
+                self._finalize(finalized, bodies[start : start + step.finalized_messages])
                 if end == len(bodies):
                     break
             await next_slice()
@@ -473,7 +473,7 @@ class RenderedWindow:
                 await next_slice()
             end = _slice_end(sealed, start, start)
             self.file_keys |= file_keys(sealed[start:end])
-            self._settle(_Encoded({}, sealed[start:end], ()), sealed[start:end])
+            self._finalize(_Encoded({}, sealed[start:end], ()), sealed[start:end])
             start = end
         self.file_keys |= file_keys(bodies[len(sealed) :])
         rest = self._for_clients(_Encoded({}, bodies[len(sealed) :], ()))
@@ -490,17 +490,17 @@ class RenderedWindow:
         texts = [*encoded.elements, *(each.json for each in encoded.members.values())]
         return sum([inline_bytes(text, self.file_keys) for text in texts])
 
-    def _settle(self, settled: _Encoded, bodies: Sequence[bytes]) -> None:
+    def _finalize(self, finalized: _Encoded, bodies: Sequence[bytes]) -> None:
         if self.file_keys:
-            settled = self._for_clients(settled)
-            if size := self._file_bytes(settled):
+            finalized = self._for_clients(finalized)
+            if size := self._file_bytes(finalized):
                 self._settled_keys = self.file_keys
                 self._settled_file_bytes += size
         self._position += len(bodies)
         self._unsaved_bytes += sum(map(len, bodies))
-        self._members.update(settled.members)
-        self._elements.extend(settled.elements)
-        self._omitted.extend(settled.omitted)
+        self._members.update(finalized.members)
+        self._elements.extend(finalized.elements)
+        self._omitted.extend(finalized.omitted)
         if self._unsaved_bytes >= SLICE_BYTES and self._has_shared_epoch:
             self._checkpoint = self._new_checkpoint(bodies[-1]) or self._checkpoint
             self._unsaved_bytes = 0
@@ -558,10 +558,10 @@ def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
 
 
 def _write(
-    writer: formats.Writer, messages: bytes, settle_max: int
+    writer: formats.Writer, messages: bytes, finalize_max: int
 ) -> tuple[formats.Step, _Encoded, _Encoded] | None:
-    step = writer.write(_decode(messages), settle_max)
-    return None if step is None else (step, _encoded(step.settled), _encoded(step.rest))
+    step = writer.write(_decode(messages), finalize_max)
+    return None if step is None else (step, _encoded(step.finalized), _encoded(step.rest))
 
 
 def _encoded(written: formats.Written) -> _Encoded:

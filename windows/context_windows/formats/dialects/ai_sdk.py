@@ -105,18 +105,18 @@ def _with_users_before_calls(
 ) -> list[dict[str, Any]]:
     """A user's text between two messages of the model, where the second one begins with a call.
     They cannot be joined: the app may go on with the last one, under its id."""
-    settled: list[dict[str, Any]] = []
+    finalized: list[dict[str, Any]] = []
     is_behind_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
         is_model = message["role"] == ASSISTANT
         if is_behind_text and is_model and _has_call(message["parts"]):
             text = {"type": "text", "text": OPENING_TEXT}
-            settled.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
+            finalized.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
             omitted.add_message(origin, "placeholder_added", f"{OPENING_TEXT} added before it")
-        settled.append(message)
+        finalized.append(message)
         is_behind_text = is_model and not _has_call(message["parts"][-1:])
     boundary.of_dialect = is_behind_text
-    return settled
+    return finalized
 
 
 def _has_call(parts: Iterable[Part]) -> bool:

@@ -350,15 +350,15 @@ def system_before_user(
         boundary.is_firm = False
     stored = iter(systems)
     has_begun = bool(boundary.role)
-    settled = []
+    finalized = []
     for message, after in zip(messages, roles[1:], strict=True):
         origin = next(stored) if message["role"] == SYSTEM else None
         if has_begun and origin is not None and after == USER:
             message = {**message, "role": USER}
             omitted.add_message(origin, "role_changed", AS_USER)
         has_begun = has_begun or message["role"] != SYSTEM
-        settled.append(message)
-    return settled
+        finalized.append(message)
+    return finalized
 
 
 def thinking_block(piece: Piece) -> Part | None:

@@ -500,7 +500,7 @@ class Calls:
         history one whose call is on another page."""
         calls = self._by_id.get(result.call_id)
         if calls is None or calls[-1][0].results:
-            calls = self._with_settled(result.call_id, calls)
+            calls = self._with_finalized(result.call_id, calls)
         if calls is None and self._rules.is_history:
             return False
         if calls is None:
@@ -526,7 +526,7 @@ class Calls:
         _give(result, call, turn)
         return True
 
-    def _with_settled(self, given: str, calls: _Asked | None) -> _Asked | None:
+    def _with_finalized(self, given: str, calls: _Asked | None) -> _Asked | None:
         """The calls that a result may answer, if the latest one behind the seam has its own."""
         boundary = self._boundary
         if boundary.unanswered_calls.count(given):

@@ -98,7 +98,7 @@ def without_marks(value: Any) -> Any:
     return {name: without_marks(value[name]) if name in _HOLDERS else value[name] for name in kept}
 
 
-def first_unsettled(messages: Sequence[Message]) -> int:
+def first_unfinalized(messages: Sequence[Message]) -> int:
     """The position from which messages may still get a mark, or lose it: that of the third change
     of speaker from the end."""
     changes, least = 0, max(0, len(messages) - HELD_MESSAGES_MAX)
@@ -127,10 +127,10 @@ class Marks(NamedTuple):
 
 
 def with_marks(
-    before: Marks, format: str, elements: Sequence[Element], settled: int, *, is_first: bool
+    before: Marks, format: str, elements: Sequence[Element], finalized: int, *, is_first: bool
 ) -> tuple[list[Element], Marks]:
     """The elements behind the settled part, with our marks, and the state behind the first
-    `settled` of them. If they are the first, a system prompt that is no element of the request
+    `finalized` of them. If they are the first, a system prompt that is no element of the request
     must stand before them as one. Raises `CrossesBoundary`."""
     marked, provider = list(elements), before.provider
     roles = [*map(_role, elements)]
@@ -139,7 +139,7 @@ def with_marks(
     apps = [*map(count_marks, elements)]
     has_apps = before.has_apps or any(apps[said:])
     if (not is_first and has_apps != before.expects_apps) or (
-        (settled or not is_first) and len(elements) - settled < 3
+        (finalized or not is_first) and len(elements) - finalized < 3
     ):
         raise CrossesBoundary
     left = CACHE_MARKS_MAX - before.used - sum(apps)
@@ -162,16 +162,16 @@ def with_marks(
         block = next((at for at, each in enumerate(elements) if _is_block(each, roles[at])), None)
         if block is not None:
             place = next((at for at in reversed(range(block)) if mark(at, 1)), None)
-        is_settled = block is not None and place is None and not is_first
-        if is_settled != before.expects_block:
+        is_finalized = block is not None and place is None and not is_first
+        if is_finalized != before.expects_block:
             raise CrossesBoundary
     after = Marks(
         provider,
-        before.used + count_marks(marked[:settled]),
-        before.has_apps or any(apps[said:settled]),
+        before.used + count_marks(marked[:finalized]),
+        before.has_apps or any(apps[said:finalized]),
         has_apps,
-        before.has_block or (block is not None and block < settled),
-        block is not None and (place is None or place < settled),
+        before.has_block or (block is not None and block < finalized),
+        block is not None and (place is None or place < finalized),
     )
     if provider != OPENAI and marked:
         mark(len(marked) - 1, 0)

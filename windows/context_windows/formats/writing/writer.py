@@ -3,11 +3,11 @@
     writer = begin("anthropic", "claude-opus-4-5", instructions="Be brief.")
     step = writer.write(messages)
     # The request is step.settled, and then step.rest.
-    later = step.writer.write([*messages[step.settled_messages :], new])
+    later = step.writer.write([*messages[step.finalized_messages :], new])
     # The request is step.settled, later.settled, and then later.rest.
 
 The caller's duties:
-1. Keep `Step.settled` and `Step.writer`. Give that writer the messages behind the settled ones.
+1. Keep `Step.finalized` and `Step.writer`. Give that writer the messages behind the settled ones.
 2. Begin again if a settled message changes, or an argument of `begin`.
 3. Begin again if `write` returns None. The first call must then get at least all messages that
    were given so far. A writer from `begin` never returns None.
@@ -44,7 +44,7 @@ from context_windows.formats.turns import (
 from context_windows.formats.writing.arrangement import arrange
 from context_windows.formats.writing.cache_marks import (
     Marks,
-    first_unsettled,
+    first_unfinalized,
     marking_provider,
     with_marks,
 )
@@ -101,9 +101,9 @@ class Step(msgspec.Struct, frozen=True):
 
     writer: "Writer"
     """It stands behind the settled messages."""
-    settled_messages: int
+    finalized_messages: int
     """How many of the given messages are settled. The last one never is."""
-    settled: Written
+    finalized: Written
     """It follows what earlier steps have settled. It may have members though no message is
     settled."""
     rest: Written
@@ -201,18 +201,18 @@ class Writer(msgspec.Struct, frozen=True):
         state = saved.boundary, saved.room, repairs, saved.taken
         return Writer(target, self._measure, *state, _unplaced=saved.unplaced, _marks=saved.marks)
 
-    def write(self, messages: Sequence[Message], settle_max: int | None = None) -> Step | None:
-        """Write the messages from this position on. Only the first `settle_max` may be settled.
+    def write(self, messages: Sequence[Message], finalize_max: int | None = None) -> Step | None:
+        """Write the messages from this position on. Only the first `finalize_max` may be settled.
         None if they change what is settled."""
         last = max(0, len(messages) - 1)
-        last = last if settle_max is None else min(last, settle_max)
+        last = last if finalize_max is None else min(last, finalize_max)
         if self.format == PARTS:
-            settled, rest = list(messages[:last]), list(messages[last:])
-            return Step(self, last, Written({}, settled), Written({}, rest))
+            finalized, rest = list(messages[:last]), list(messages[last:])
+            return Step(self, last, Written({}, finalized), Written({}, rest))
         if self.format in _WITH_MARKS:
             last = min(last, first_held(messages, self._room))
         if self._marks.provider:
-            last = min(last, first_unsettled(messages))
+            last = min(last, first_unfinalized(messages))
         for position in find_boundaries(messages, last):
             try:
                 run = self._run(messages[:position])
@@ -247,43 +247,47 @@ class Writer(msgspec.Struct, frozen=True):
         writer = Writer(target, self._measure, boundary, self._room, repairs, intake.taken())
         return _Run(replace(writer, _marks=self._marks), arranged, body, omitted)
 
-    def _step(self, count: int, settling: _Run | None, end: _Run) -> Step:
-        """The step that settles the `count` messages of `settling`. Raises `CrossesBoundary`."""
-        room, marked = self._room, settling.arranged.marked if settling else ()
+    def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
+        """The step that settles the `count` messages of `finalizing`. Raises `CrossesBoundary`."""
+        room, marked = self._room, finalizing.arranged.marked if finalizing else ()
         if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
             room = limit_marks(room, marked, end.arranged.marked)
-        marks = self._add_marks(settling, end) if self._marks.provider else self._marks
-        if settling:
-            settled, unplaced = self._written(settling)
-            writer = replace(settling.writer, _room=room, _unplaced=unplaced, _marks=marks)
+        marks = self._add_marks(finalizing, end) if self._marks.provider else self._marks
+        if finalizing:
+            finalized, unplaced = self._written(finalizing)
+            writer = replace(finalizing.writer, _room=room, _unplaced=unplaced, _marks=marks)
         else:
-            settled, writer = Written(), replace(self, _tools=None)
+            finalized, writer = Written(), replace(self, _tools=None)
         if tools := self._tools:
-            members, omitted = settled.members | tools.members, tools.omitted + settled.omitted
-            settled = Written(members, settled.elements, omitted)
+            members, omitted = finalized.members | tools.members, tools.omitted + finalized.omitted
+            finalized = Written(members, finalized.elements, omitted)
         rest, unplaced = writer._written(end)
         if unplaced:
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
         waits_for = [call.call_id for call in end.arranged.waiting]
         calls = [_for_app(call, self._target) for call in end.arranged.waiting]
         ends_with = end.arranged.boundary.ends_with
-        return Step(writer, count, settled, rest, waits_for, calls, ends_with=ends_with)
+        return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
-    def _add_marks(self, settling: _Run | None, end: _Run) -> Marks:
-        """Put our cache marks into the bodies. Returns the state behind `settling`. Raises
+    def _add_marks(self, finalizing: _Run | None, end: _Run) -> Marks:
+        """Put our cache marks into the bodies. Returns the state behind `finalizing`. Raises
         `CrossesBoundary`."""
-        name, first, is_first = self.list_name, (settling or end).body, not self._boundary.has_begun
+        name, first, is_first = (
+            self.list_name,
+            (finalizing or end).body,
+            not self._boundary.has_begun,
+        )
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
-        settled = [*system, *settling.body[name]] if settling else []
-        elements = [*(settled or system), *end.body[name]]
+        finalized = [*system, *finalizing.body[name]] if finalizing else []
+        elements = [*(finalized or system), *end.body[name]]
         marked, marks = with_marks(
-            self._marks, self.format, elements, len(settled), is_first=is_first
+            self._marks, self.format, elements, len(finalized), is_first=is_first
         )
         if system:
             first["system"] = marked[0]["content"]
-        if settling:
-            settling.body[name] = marked[len(system) : len(settled)]
-        end.body[name] = marked[len(settled or system) :]
+        if finalizing:
+            finalizing.body[name] = marked[len(system) : len(finalized)]
+        end.body[name] = marked[len(finalized or system) :]
         return marks
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
@@ -370,11 +374,11 @@ def write_window(
     """The messages of a whole window as a provider accepts them. The other arguments are those of
     `begin`."""
     writer = begin(format, *arguments, **settings)
-    step = writer.write(messages, settle_max=0)
+    step = writer.write(messages, finalize_max=0)
     assert step is not None
-    settled, rest = step.settled, step.rest
-    body = {**rest.members, writer.list_name: rest.elements, **settled.members}
-    omitted = settled.omitted + rest.omitted
+    finalized, rest = step.finalized, step.rest
+    body = {**rest.members, writer.list_name: rest.elements, **finalized.members}
+    omitted = finalized.omitted + rest.omitted
     return ProviderWindow(body, omitted, step.waits_for, step.waiting_calls, step.ends_with)
 
 
