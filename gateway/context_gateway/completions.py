@@ -44,9 +44,9 @@ class Completion:
         """Headers for the response, which say what the model has got."""
         self._services, self._tenant = services, tenant
         self._request, self._headers = request, headers
-        self._names = chat_names(request.members, headers)
+        self._names = chat_names(request.fields, headers)
         chat = [self._names, request.settings()]
-        self._caller = Caller(api_key, request.model, chat, request.members["messages"])
+        self._caller = Caller(api_key, request.model, chat, request.fields["messages"])
         self._adds_usage = request.lacks_usage and not services.upstream.is_llama_server
         self._named: Json | None = None
         self._room = Room()
@@ -98,7 +98,7 @@ class Completion:
 
     def _as_prompt(self, changes: Json, tokens: int = 0, images: int = 0) -> Prompt:
         """The caller's request with some other fields."""
-        body = self._request.members | changes
+        body = self._request.fields | changes
         if self._adds_usage:
             body["stream_options"] = {**(body.get("stream_options") or {}), "include_usage": True}
         prompt = Prompt(body, tokens, images)
@@ -127,7 +127,7 @@ class Completion:
         ceilings = {
             name: room.ceiling(wanted, window.used_tokens)
             for name in CEILINGS
-            if type(wanted := request.members.get(name)) is int
+            if type(wanted := request.fields.get(name)) is int
         }
         self._left_out_tokens = window.left_out_tokens
         self.report = _report(window, is_without_images=messages is not window.messages)

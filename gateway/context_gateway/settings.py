@@ -37,6 +37,6 @@ class Settings:
         """Whether a caller's key is one of the model's server."""
         return not (self.url or self.upstream_api_key or self.upstream_key_file)
 
-    def policy_member(self) -> Json:
+    def policy_field(self) -> Json:
         """For the body that creates a context."""
         return {"policy": self.policy} if self.policy else {}

@@ -178,8 +178,8 @@ class Turn:
             }
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
             own |= {"instructions": None, "tools": None}  # They must not outlive their response.
-            members = own | first | self._settings.policy_member()
-            await writes.configure(chain, members, key=self._attempt.nonce())
+            fields = own | first | self._settings.policy_field()
+            await writes.configure(chain, fields, key=self._attempt.nonce())
         if place.view is not None:
             self._stored = chain, await writes.store_input(chain, place)
             return False

@@ -39,7 +39,7 @@ class Caller:
     def _begin(self) -> None:
         self.beginnings += 1
         self.writer, self.position = self._first, 0
-        self._members: Json = {}
+        self._fields: Json = {}
         self._elements: list[Any] = []
         self._omitted: list[Json] = []
 
@@ -59,14 +59,12 @@ class Caller:
         self.writer = step.writer
         self.position += step.finalized_messages
         finalized, rest = step.finalized, step.rest
-        members, elements = json.loads(json.dumps([finalized.members, finalized.elements]))
-        assert self._members.keys().isdisjoint([*members, *rest.members])
-        self._members |= members
+        fields, elements = json.loads(json.dumps([finalized.fields, finalized.elements]))
+        assert self._fields.keys().isdisjoint([*fields, *rest.fields])
+        self._fields |= fields
         self._elements += elements
         self._omitted += finalized.omitted
-        body = (
-            self._members | rest.members | {self.writer.list_name: self._elements + rest.elements}
-        )
+        body = self._fields | rest.fields | {self.writer.list_name: self._elements + rest.elements}
         omitted = self._omitted + rest.omitted
         return ProviderWindow(body, omitted, step.waits_for, step.waiting_calls, step.ends_with)
 
@@ -268,10 +266,8 @@ def test_tools_and_instructions_are_settled_once() -> None:
     second = first.writer.write(messages[:2])
     third = second.writer.write(messages[1:])
 
-    members = [
-        [*step.finalized.members, "|", *step.rest.members] for step in (first, second, third)
-    ]
-    assert members == [["tools", "|", "system"], ["system", "|"], ["|"]]
+    fields = [[*step.finalized.fields, "|", *step.rest.fields] for step in (first, second, third)]
+    assert fields == [["tools", "|", "system"], ["system", "|"], ["|"]]
 
 
 @pytest.mark.parametrize("format", FORMATS)

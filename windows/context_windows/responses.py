@@ -8,7 +8,7 @@ from typing import Any
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
-from context_windows.formats.dialects.openai import arguments_value, foreign_members
+from context_windows.formats.dialects.openai import arguments_value, foreign_fields
 from context_windows.formats.dialects.responses import parse_message
 from context_windows.formats.reading.message_fields import format_fields
 from context_windows.formats.rules.acceptance import qualified_name
@@ -18,7 +18,7 @@ __all__ = [
     "Envelope",
     "arguments_value",
     "checked_item",
-    "foreign_members",
+    "foreign_fields",
     "has_envelope",
     "is_known_item",
     "qualified_name",

@@ -83,12 +83,12 @@ async def _add_metadata(chain: Chain, fields: Json) -> None:
 
 
 async def configure(
-    chain: Chain, members: Json, before: Json | None = None, *, key: str = ""
+    chain: Chain, fields: Json, before: Json | None = None, *, key: str = ""
 ) -> Json:
     """Create the context, or change these members of the one that `before` describes. Raises
     `NotFound` if that is purged. Returns its description. A repeat with a `key` does nothing."""
     key = key or random_text(20)
-    info: Json = await chain.tenant.store.request("PUT", chain.path, members, key=key)
+    info: Json = await chain.tenant.store.request("PUT", chain.path, fields, key=key)
     if before is not None and info["created_at"] != before["created_at"]:
         await chain.context.delete(purge=True)  # The PUT has created it again.
         raise NotFound("The chat is deleted.")
@@ -106,11 +106,11 @@ async def update_forks(chain: Chain, old: Json, new: Json) -> None:
                 await chain.tenant.store.request("PATCH", path, {"metadata": patch})
 
 
-async def change(chain: Chain, members: Json) -> Json:
+async def change(chain: Chain, fields: Json) -> Json:
     """Change members of a context, and return its description. Raises `NotFound` and `Deleted`."""
     if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
         raise Deleted("The context is deleted.")
-    return await configure(chain, members, info)
+    return await configure(chain, fields, info)
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:

@@ -35,7 +35,7 @@ class Call:
     name: str = ""
     arguments: list[str] = field(default_factory=list)
     """The pieces of their text."""
-    members: Json = field(default_factory=dict)
+    fields: Json = field(default_factory=dict)
     """All others."""
 
     def has_whole_arguments(self) -> bool:
@@ -53,7 +53,7 @@ class Answer:
         self.finish_reason: str | None = None
         self.usage: Json | None = None
         self.calls: list[Call] = []
-        self._members: Json = {}
+        self._fields: Json = {}
         self._call_at: dict[int | None, Call] = {}
 
     def feed(self, chunk: Json) -> None:
@@ -64,11 +64,11 @@ class Answer:
         delta = plain_delta(choice)
         for call in _objects(delta.pop("tool_calls", None)):
             self._add_to_call(call)
-        _join(self._members, delta)
+        _join(self._fields, delta)
 
     def message(self) -> Json:
         """The assistant's message so far. A call's `id` and name are empty if none has come."""
-        message: Json = {"content": None, **_joined(self._members), "role": "assistant"}
+        message: Json = {"content": None, **_joined(self._fields), "role": "assistant"}
         calls = [_call_message(call) for call in self.calls]
         return {**message, "tool_calls": calls} if calls else message
 
@@ -86,7 +86,7 @@ class Answer:
             call.name = name if name.startswith(call.name) else call.name + name
         call.arguments += [text] if text else []
         others = {**delta, "function": _without(function, "name", "arguments")}
-        _join(call.members, _without(others, "id", "index"))
+        _join(call.fields, _without(others, "id", "index"))
 
 
 def first_choice(chunk: Json) -> Json:
@@ -120,10 +120,10 @@ def _is_next(call: Call, call_id: str, name: str, arguments: str) -> bool:
 
 
 def _call_message(call: Call) -> Json:
-    members = _joined(call.members)
-    function = {**members.get("function", {}), "name": call.name}
+    fields = _joined(call.fields)
+    function = {**fields.get("function", {}), "name": call.name}
     function["arguments"] = "".join(call.arguments)
-    return {"id": call.id, "type": "function", **members, "function": function}
+    return {"id": call.id, "type": "function", **fields, "function": function}
 
 
 class _Pieces(list[str]):
@@ -138,17 +138,17 @@ def _join(whole: Json, delta: Json, depth: int = 0) -> None:
         elif depth == _DEPTH_MAX:
             whole[name] = value
         elif isinstance(value, dict):
-            _join(_member(whole, name, dict), value, depth + 1)
+            _join(_field(whole, name, dict), value, depth + 1)
         elif isinstance(value, list):
             for block in value:
-                _add_block(_member(whole, name, list), block, depth + 1)
+                _add_block(_field(whole, name, list), block, depth + 1)
         elif isinstance(value, str) and name in _TEXTS:
-            _member(whole, name, _Pieces).append(value)
+            _field(whole, name, _Pieces).append(value)
         else:
             whole[name] = value
 
 
-def _member(whole: Json, name: str, kind: type) -> Any:
+def _field(whole: Json, name: str, kind: type) -> Any:
     if type(whole.get(name)) is not kind:
         whole[name] = kind()
     return whole[name]
@@ -196,8 +196,8 @@ def _text(content: Any) -> str:
     return _string(content) or "".join([_string(part.get("text")) for part in _objects(content)])
 
 
-def _without(members: Json, *names: str) -> Json:
-    return {name: value for name, value in members.items() if name not in names}
+def _without(fields: Json, *names: str) -> Json:
+    return {name: value for name, value in fields.items() if name not in names}
 
 
 def _string(value: Any) -> str:

@@ -21,7 +21,7 @@ _STORE_FIELDS = frozenset(
 
 
 class ChatRequest(NamedTuple):
-    members: Json
+    fields: Json
     """All of the body."""
     model: str
     messages: list[Json]
@@ -31,8 +31,8 @@ class ChatRequest(NamedTuple):
     @property
     def lacks_usage(self) -> bool:
         """Whether it asks for a stream, but not for the usage at its end."""
-        options = self.members.get("stream_options") or {}
-        is_stream = self.members.get("stream") is True
+        options = self.fields.get("stream_options") or {}
+        is_stream = self.fields.get("stream") is True
         return is_stream and isinstance(options, dict) and not options.get("include_usage")
 
     def settings(self) -> Json:
@@ -40,34 +40,34 @@ class ChatRequest(NamedTuple):
         changing = "messages", "stream", "stream_options"
         return {
             name: value
-            for name, value in self.members.items()
+            for name, value in self.fields.items()
             if name not in changing and not (name in CEILINGS and type(value) is int)
         }
 
 
 def parse_chat_request(data: bytearray) -> ChatRequest:
     """Raises `ApiError` unless it has messages. The model's server judges everything else."""
-    members = decode(data, Json)
-    messages, model = members.get("messages"), members.get("model") or ""
+    fields = decode(data, Json)
+    messages, model = fields.get("messages"), fields.get("model") or ""
     if not (isinstance(messages, list) and messages and all(type(at) is dict for at in messages)):
         raise invalid("messages must be a list of objects with role and content.", "messages")
     if not isinstance(model, str) or len(model) > NAME_CHARS_MAX:
         raise invalid("model must be the name of a model. GET /v1/models lists them.", "model")
-    check_setting_size(members.get("tools"))
+    check_setting_size(fields.get("tools"))
     messages = [*map(_without_store_fields, messages)]
-    return ChatRequest(members, model, messages, members.get("tools") or None)
+    return ChatRequest(fields, model, messages, fields.get("tools") or None)
 
 
-def chat_names(members: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
+def chat_names(fields: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
     """The `user` and the `session` that a request of either API names, and `memory` if off."""
-    metadata = object_or_empty(members.get("metadata"))
+    metadata = object_or_empty(fields.get("metadata"))
     users = [
-        members.get("user"),
+        fields.get("user"),
         metadata.get("user"),
         *map(headers.get, _USER_HEADERS),
-        members.get("safety_identifier"),
+        fields.get("safety_identifier"),
     ]
-    sessions = [*map(headers.get, _SESSION_HEADERS), members.get("prompt_cache_key")]
+    sessions = [*map(headers.get, _SESSION_HEADERS), fields.get("prompt_cache_key")]
     private = {"memory": "false"} if metadata.get("memory") in (False, "false") else {}
     return private | {
         name: found

@@ -22,7 +22,7 @@ from context_gateway.protocol.errors import Json, object_or_empty, string_or_emp
 from context_gateway.protocol.ids import Group
 from context_gateway.protocol.items import TOOL_SEARCH_CALL
 from context_gateway.protocol.tools import Tool, Tools, tools_named
-from context_windows.responses import Envelope, arguments_value, foreign_members
+from context_windows.responses import Envelope, arguments_value, foreign_fields
 
 CUT, FILTERED = "max_output_tokens", "content_filter"
 ENDINGS: dict[str, str | None] = {
@@ -182,14 +182,14 @@ class Output:
     def _envelope(self) -> Json:
         """The member of a reasoning item with all that no earlier one has. Empty without any."""
         message, calls = self.answer.message(), self.answer.calls
-        members, ids = foreign_members(message), [self._call_id(*each) for each in enumerate(calls)]
+        fields, ids = foreign_fields(message), [self._call_id(*each) for each in enumerate(calls)]
         own_ids = {call.id: own for call, own in zip(calls, ids, strict=True) if call.id}
-        for detail in map(object_or_empty, _list(members.get("reasoning_details"))):
+        for detail in map(object_or_empty, _list(fields.get("reasoning_details"))):
             if own := own_ids.get(str(detail.get("id"))):  # OpenRouter names the signed call so.
                 detail["id"] = own
-        of_calls = dict(zip(ids, map(_call_members, message.get("tool_calls", ())), strict=True))
-        sent, self._sent = self._sent, Envelope(members, of_calls)
-        new = Envelope(_changed(members, sent.members), _changed(of_calls, sent.calls))
+        of_calls = dict(zip(ids, map(_call_fields, message.get("tool_calls", ())), strict=True))
+        sent, self._sent = self._sent, Envelope(fields, of_calls)
+        new = Envelope(_changed(fields, sent.fields), _changed(of_calls, sent.calls))
         return {"encrypted_content": new.packed(self._model)} if any(new) else {}
 
     def _add_to_call(self, at: int, call: Call) -> list[Json]:
@@ -235,15 +235,15 @@ def _asks_for_encryption(tool: Tool) -> bool:
     return any(object_or_empty(each).get("encrypted") for each in arguments)
 
 
-def _call_members(call: Json) -> Json:
+def _call_fields(call: Json) -> Json:
     known = "id", "type", "name", "arguments"
     function = {name: value for name, value in call["function"].items() if name not in known}
-    members = {**call, "function": function}
-    return {name: value for name, value in members.items() if value and name not in known}
+    fields = {**call, "function": function}
+    return {name: value for name, value in fields.items() if value and name not in known}
 
 
-def _changed(members: Json, before: Json) -> Json:
-    return {name: value for name, value in members.items() if value and value != before.get(name)}
+def _changed(fields: Json, before: Json) -> Json:
+    return {name: value for name, value in fields.items() if value and value != before.get(name)}
 
 
 def _list(value: object) -> list[Json]:

@@ -52,5 +52,5 @@ def _part_events(place: Json, part: Json) -> Iterator[Json]:
     yield _event(f"{of_part}.done", **place, part=part)
 
 
-def _event(kind: str, /, **members: object) -> Json:
-    return {"type": f"response.{kind}", **members}
+def _event(kind: str, /, **fields: object) -> Json:
+    return {"type": f"response.{kind}", **fields}

@@ -41,10 +41,10 @@ async def create(request: web.Request) -> web.Response:
     await claim_key(request[TENANT], None, attempt)
     chain = Chain(request[TENANT], attempt.chain_id())
     items = await _items(request, body, body.metadata or {})
-    policy = request.app[SERVICES].settings.policy_member()
+    policy = request.app[SERVICES].settings.policy_field()
     if is_new := not (attempt.key and await chain.exists()):
-        members = {"metadata": body.metadata or {}, **policy}
-        await writes.configure(chain, members, key=attempt.nonce())
+        fields = {"metadata": body.metadata or {}, **policy}
+        await writes.configure(chain, fields, key=attempt.nonce())
     try:
         if items:
             await writes.add_items(chain, items, attempt)

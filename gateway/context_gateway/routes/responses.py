@@ -124,7 +124,7 @@ async def compact(request: web.Request) -> web.Response:
         return _compacted(earlier)
     chain, is_new = await writes.writable_chain(tenant, place, attempt)
     if is_new:
-        policy = request.app[SERVICES].settings.policy_member()
+        policy = request.app[SERVICES].settings.policy_field()
         await writes.configure(chain, {"default_metadata": asked.chat_metadata(), **policy})
     group = Group.of_response(chain.id, place.digest, attempt.nonce())
     response = {

@@ -25,13 +25,13 @@ def window_as(
     all messages, and nothing of the node's cache takes part."""
     if format == "parts":
         return window
-    members = msgspec.json.decode(window)
-    messages = members.pop("messages")
+    fields = msgspec.json.decode(window)
+    messages = fields.pop("messages")
     settings: dict[str, Any] = {
-        name: encode_json(members.pop(name)) for name in SETTINGS if name in members
+        name: encode_json(fields.pop(name)) for name in SETTINGS if name in fields
     }
     metadata, variant = (
-        msgspec.convert(members, WindowMetadata),
+        msgspec.convert(fields, WindowMetadata),
         Variant(format, model, family, has_cache_marks=has_marks),
     )
     writer = variant.begin(metadata, Preamble(**settings))
@@ -40,7 +40,7 @@ def window_as(
     finalized, rest = step.finalized, step.rest
     request = {writer.list_name: [*finalized.elements, *rest.elements]}
     omitted = [*finalized.omitted, *rest.omitted, *never_joined(metadata)]
-    written = request | finalized.members | rest.members | {"omitted": omitted}
+    written = request | finalized.fields | rest.fields | {"omitted": omitted}
     return msgspec.json.encode(written | json.loads(variant.encode(metadata, step)))
 
 

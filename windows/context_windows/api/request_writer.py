@@ -51,14 +51,14 @@ def write_request(
         finalized += (_encode(step.finalized),)
     items = window.items[: len(known.items) + step.finalized_messages]
     whole = _joined([*finalized, _encode(step.rest)])
-    body = {**whole.members, step.writer.list_name: whole.elements}
+    body = {**whole.fields, step.writer.list_name: whole.elements}
     request = formats.ProviderWindow(
         body, whole.omitted, step.waits_for, step.waiting_calls, step.ends_with
     )
     return request, Finalized(origin, step.writer, items, finalized)
 
 
-def preamble_members(settings: Settings) -> dict[str, Any]:
+def preamble_fields(settings: Settings) -> dict[str, Any]:
     """The instructions and the tools as they were given, each only if it was."""
     texts = {"instructions": settings.preamble.instructions, "tools": settings.preamble.tools}
     return {name: _decode(json) for name, json in texts.items() if json}
@@ -73,14 +73,14 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
         alias=settings.alias or None,
         images_max=settings.images_max,
         cache_marks=settings.cache_marks,
-        **preamble_members(settings),
+        **preamble_fields(settings),
     )
 
 
 def _joined(pieces: list[bytes]) -> formats.Written:
     whole = formats.Written({}, [], [])
     for piece in map(_decode_written, pieces):
-        whole.members.update(piece.members)
+        whole.fields.update(piece.fields)
         whole.elements.extend(piece.elements)
         whole.omitted.extend(piece.omitted)
     return whole

@@ -109,14 +109,14 @@ def _answers_in(value: dict[str, Any], field: str) -> Iterator[Any]:
         yield value
 
 
-def _first(response: dict[str, Any], options: str, member: str, field: str) -> dict[str, Any]:
+def _first(response: dict[str, Any], options: str, key: str, field: str) -> dict[str, Any]:
     """The message of a response's first choice."""
     match msgspec.json.decode(to_json(response[options], field)):
-        case [dict(chosen), *_] if isinstance(message := chosen.get(member), dict):
+        case [dict(chosen), *_] if isinstance(message := chosen.get(key), dict):
             return message
         case [dict(), *_] if options == "candidates":
             return {}
-    raise InvalidInputError(f"{field} has no message in {options}[0].{member}.", field=field)
+    raise InvalidInputError(f"{field} has no message in {options}[0].{key}.", field=field)
 
 
 def _automatic_calls(response: dict[str, Any], field: str) -> list[Any]:

@@ -15,7 +15,7 @@ from context_windows import formats
 from context_windows.api.cache import Cache
 from context_windows.api.format_detection import FormatsSeen, chosen_format, with_formats_of
 from context_windows.api.request_types import Format
-from context_windows.api.request_writer import Finalized, preamble_members, write_request
+from context_windows.api.request_writer import Finalized, preamble_fields, write_request
 from context_windows.api.results import FittedWindow, Omission, Removal
 from context_windows.api.sdk_objects import GivenMessage, given_messages
 from context_windows.api.settings import Settings
@@ -93,7 +93,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
 
     body, warnings = request.body, list(settings.warnings)
     if settings.format == formats.PARTS:
-        body |= preamble_members(settings)
+        body |= preamble_fields(settings)
         for message in body["messages"]:
             if message.get("inserted_at") == NO_TIME:
                 del message["inserted_at"]

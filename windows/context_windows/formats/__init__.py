@@ -27,7 +27,7 @@ from context_windows.formats.reading.registry import (
     sent_beside,
     with_metadata,
 )
-from context_windows.formats.turns import unknown_members
+from context_windows.formats.turns import unknown_fields
 from context_windows.formats.writing.writer import (
     ProviderWindow,
     Step,
@@ -54,7 +54,7 @@ __all__ = [
     "read",
     "recognise",
     "sent_beside",
-    "unknown_members",
+    "unknown_fields",
     "with_metadata",
     "write_window",
 ]

@@ -9,7 +9,7 @@ report it, or the change is not sent.
 from collections.abc import Collection, Sequence
 from typing import Literal, NamedTuple
 
-from context_windows.formats.turns import OPTIONS, TRANSLATED, are_of_one_message, unknown_members
+from context_windows.formats.turns import OPTIONS, TRANSLATED, are_of_one_message, unknown_fields
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT, Piece
 from context_windows.messages.shapes import Message
@@ -101,9 +101,9 @@ class Omissions:
             if piece.original is not None or (len(speakers) > 1 and id(piece.message) in speakers):
                 self.add_message(piece.message, "joined", "joined with a neighbour")
 
-    def add_lost_members(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
+    def add_lost_fields(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
         """Report the members that a message loses because it is not written from its original."""
-        lost = unknown_members(message)
+        lost = unknown_fields(message)
         if "name" in lost and (
             all(piece.kind == RESULT for piece in pieces)
             or (format == "openai" and any(piece.by_other_model for piece in pieces))

@@ -41,7 +41,7 @@ def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
     return made if len(source) == 1 + ("style" in source) else _changed(made, source)
 
 
-def added_members(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
+def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
     """The members of a message, at any depth, that its source has and its parts have not. None
     that are inside `skipped` ones."""
     found: list[tuple[str, Any]] = []
@@ -51,11 +51,11 @@ def added_members(difference: dict[str, Any], skipped: Container[str]) -> list[t
     if "inside" in difference:
         for name, inner in difference["inside"].items():
             if name not in skipped:
-                found += added_members(inner, skipped)
+                found += added_fields(inner, skipped)
     if "each" in difference:
         for elements in difference["each"].values():
             for element in elements:
-                found += added_members(element[-1], skipped)
+                found += added_fields(element[-1], skipped)
     return found
 
 
@@ -63,9 +63,9 @@ def with_source_metadata(
     difference: dict[str, Any], metadata: Any, is_added: bool
 ) -> dict[str, Any]:
     """A source, or its part for LangChain's `data`, with this metadata in place of the old."""
-    members, inside = difference.get("members", {}), difference.get("inside", {})
-    if is_added or "metadata" in members:
-        return {**difference, "members": {**members, "metadata": metadata}}
+    fields, inside = difference.get("members", {}), difference.get("inside", {})
+    if is_added or "metadata" in fields:
+        return {**difference, "members": {**fields, "metadata": metadata}}
     if "data" in inside:
         data = with_source_metadata(inside["data"], metadata, False)
         return {**difference, "inside": {**inside, "data": data}}
@@ -73,10 +73,10 @@ def with_source_metadata(
 
 
 def _difference(made: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
-    """What `_changed` needs to make the one into the other: `members` to set, `absent` ones to take
+    """What `_changed` needs to make the one into the other: `fields` to set, `absent` ones to take
     away, checksums of what `was` in their place, and the differences `inside` members that are
     objects and of `each` object in a list."""
-    members: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     inside: dict[str, Any] = {}
     each: dict[str, Any] = {}
     for name, value in original.items():
@@ -88,27 +88,27 @@ def _difference(made: dict[str, Any], original: dict[str, Any]) -> dict[str, Any
         elif _are_objects(value) and _are_objects(mine) and len(made[name]) == len(value):
             each[name] = [_element(a, b) for a, b in zip(made[name], value, strict=True)]
         else:
-            members[name] = value
+            fields[name] = value
     absent = [name for name in made if name not in original]
-    was = {name: checksum(made[name]) for name in (*members, *absent) if made.get(name)}
-    found = {"members": members, "absent": absent, "was": was, "inside": inside, "each": each}
+    was = {name: checksum(made[name]) for name in (*fields, *absent) if made.get(name)}
+    found = {"members": fields, "absent": absent, "was": was, "inside": inside, "each": each}
     return {name: value for name, value in found.items() if value}
 
 
 def _changed(made: dict[str, Any], difference: dict[str, Any]) -> dict[str, Any]:
     if not difference:
         return made
-    absent, members = difference.get("absent", ()), difference.get("members", {})
+    absent, fields = difference.get("absent", ()), difference.get("members", {})
     was = difference.get("was")
     if was and (edited := [name for name in was if checksum(made.get(name)) != was[name]]):
         # A new member may be an absent one under another name.
         is_renamed = any(name in absent for name in edited)
-        members = {} if is_renamed else {n: members[n] for n in members if n not in edited}
+        fields = {} if is_renamed else {n: fields[n] for n in fields if n not in edited}
         absent = () if is_renamed else absent
     changed = dict(made)
     for name in absent:
         changed.pop(name, None)
-    changed.update(members)
+    changed.update(fields)
     if "inside" in difference:
         for name, inner in difference["inside"].items():
             if isinstance(made.get(name), dict):

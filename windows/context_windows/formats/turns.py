@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_windows.formats.originals import added_members
+from context_windows.formats.originals import added_fields
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import MEDIA, RESULT, Piece, part_kind
 from context_windows.messages.shapes import Message, Part
@@ -67,7 +67,7 @@ def left_out(pieces: Sequence[Piece]) -> str:
 
 # --- messages that go back as they came ----------------------------------------------------------
 
-STORE_MEMBERS = frozenset(
+STORE_FIELDS = frozenset(
     {
         *("id", "metadata", "model", "seq", "token_count", "pinned", "open", "inserted_at"),
         "hidden",
@@ -76,7 +76,7 @@ STORE_MEMBERS = frozenset(
 )
 """What a client's message says to the store, not to a model."""
 
-RESPONSE_MEMBERS = frozenset(
+RESPONSE_FIELDS = frozenset(
     {
         *("parsed", "parsed_arguments", "parsed_output", "logprobs", "created_by", "token_id"),
         *("stop_reason", "stop_sequence", "stop_details", "usage", "container", "channel"),
@@ -105,8 +105,8 @@ TRANSLATED = frozenset(
         *("reasoning_content", "thought_signature", "function_response", "inline_data"),
         *("functionCall", "functionResponse", "inlineData", "fileData", "mimeType", "fileUri"),
         *("file_uri", "providerExecuted", "expires_at", "lc"),
-        *STORE_MEMBERS,
-        *RESPONSE_MEMBERS,
+        *STORE_FIELDS,
+        *RESPONSE_FIELDS,
     }
 )
 """Members that pieces carry into every format, or that mean nothing to a model."""
@@ -124,22 +124,22 @@ def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
     return own < sum(piece.kind == MEDIA for piece in found)
 
 
-def message_members(message: dict[str, Any]) -> dict[str, Any]:
+def message_fields(message: dict[str, Any]) -> dict[str, Any]:
     """The members of a message: in LangChain's `data`, in the `kwargs` that its `dumpd` and
     `JSON.stringify` write, or in the message itself."""
     found = (message.get(name) for name in ("data", "kwargs"))
     return next((each for each in found if isinstance(each, dict)), message)
 
 
-def request_members(message: dict[str, Any], *written: str) -> dict[str, Any]:
+def request_fields(message: dict[str, Any], *written: str) -> dict[str, Any]:
     """The members of an original that go back beside those that the dialect has `written`."""
     return {
         name: value
         for name, value in message.items()
         if name not in written
         and value is not None
-        and name not in STORE_MEMBERS
-        and name not in RESPONSE_MEMBERS
+        and name not in STORE_FIELDS
+        and name not in RESPONSE_FIELDS
     }
 
 
@@ -159,16 +159,16 @@ def _inner_without_nulls(value: Any, nullable: Collection[str]) -> Any:
     return without_nulls(value, nullable) if isinstance(value, dict) else value
 
 
-def unknown_members(message: Message) -> dict[str, Any]:
+def unknown_fields(message: Message) -> dict[str, Any]:
     """The members with a value that a message has outside its parts."""
     source = message.get("source")
     if not source or len(source) == 1:
         return {}
-    found = added_members(source, RESPONSE_MEMBERS)
+    found = added_fields(source, RESPONSE_FIELDS)
     return {name: value for name, value in found if value and name not in TRANSLATED}
 
 
-def counted_members(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
+def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
     """The members that the store does not know and a model may read, with the position of the part
     that they are counted with. Other parts than texts and calls are counted whole anyway."""
     parts = message["parts"]
@@ -181,10 +181,10 @@ def counted_members(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
         if len(part) > 2 and part["type"] in ("text", "tool_call", "tool_use", "tool-call")
     ]
     if message["role"] != "tool":
-        found.append((len(parts) - 1, unknown_members(message)))
-    for position, members in found:
+        found.append((len(parts) - 1, unknown_fields(message)))
+    for position, fields in found:
         if read := {
-            name: each for name, each in members.items() if each and not name.startswith(_UNREAD)
+            name: each for name, each in fields.items() if each and not name.startswith(_UNREAD)
         }:
             yield position, read
 

@@ -143,15 +143,15 @@ def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:
     and the spelling of arguments. It has none that may have the whole text again, and no signatures
     or item ids."""
     cut = dict(source)
-    members = source.get("members", {})
-    if members:
+    fields = source.get("members", {})
+    if fields:
         short = {
             name: each
-            for name, each in members.items()
+            for name, each in fields.items()
             if name == "arguments" or _size(each) <= KEPT_CHARS_MIN
         }
         cut["members"] = _without_bound_fields(short)
-        if len(short) < len(members):
+        if len(short) < len(fields):
             cut.pop("absent", None)  # A long member may have stood for an absent one.
     if "inside" in source:
         cut["inside"] = {name: cut_source(each) for name, each in source["inside"].items()}
@@ -213,8 +213,8 @@ def _unbound(part: Mapping[str, Any]) -> dict[str, Any]:
     return rest
 
 
-def _without_bound_fields(members: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in members.items() if name not in _BOUND_FIELDS}
+def _without_bound_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if name not in _BOUND_FIELDS}
 
 
 def _size(value: Any) -> int:
@@ -250,8 +250,8 @@ class _Cutter:
         if type(value) is not dict:
             return value
         if len(value) > FIELDS_MAX:
-            members = self._cut_list([{name: value[name]} for name in value], chars, nesting)
-            objects = [each if type(each) is dict else {"...": each} for each in members]
+            fields = self._cut_list([{name: value[name]} for name in value], chars, nesting)
+            objects = [each if type(each) is dict else {"...": each} for each in fields]
             return {name: each[name] for each in objects for name in each}
         is_file = self.has_media and _is_labelled(value)
         texts = {name: each for name, each in value.items() if not (is_file and _is_data(each))}

@@ -16,13 +16,15 @@ PROVIDER = "chat-completions"
 
 
 class Envelope(NamedTuple):
-    members: dict[str, Any]
+    fields: dict[str, Any]
     """Of the message."""
     calls: dict[str, Any]
     """By id, the members of each call."""
 
     def packed(self, model: str) -> str:
-        return f"{PREFIX}{model}\n{compact(self._asdict())}"
+        # Clients keep packed envelopes, so these keys must not change.
+        body = compact({"members": self.fields, "calls": self.calls})
+        return f"{PREFIX}{model}\n{body}"
 
 
 def model_and_body(packed: str) -> tuple[str, str]:
@@ -35,6 +37,6 @@ def unpacked(bodies: list[str]) -> Envelope:
     whole = Envelope({}, {})
     for body in bodies:
         found = decoded_object(body) or {}
-        whole.members.update(object_or_empty(found.get("members")))
+        whole.fields.update(object_or_empty(found.get("members")))
         whole.calls.update(object_or_empty(found.get("calls")))
     return whole

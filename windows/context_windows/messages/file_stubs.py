@@ -163,7 +163,7 @@ _keyed = msgspec.json.Decoder(_Keyed).decode
 _KEY_NAME = b',"file_key":'
 
 
-def key_member(key: str) -> bytes:
+def key_field(key: str) -> bytes:
     """The member that a message with files has, behind another one."""
     return b'%b"%b"' % (_KEY_NAME, key.encode())
 

@@ -25,7 +25,7 @@ from context_windows.messages.cuts import (
     cut_texts,
     light_cuts,
 )
-from context_windows.messages.file_members import typed_files
+from context_windows.messages.file_fields import typed_files
 from context_windows.messages.outputs import without_media
 from context_windows.messages.parts import (
     Compressed,

@@ -20,7 +20,7 @@ from context_windows.formats.reading.usage import (
     read_usage,
 )
 from context_windows.formats.rules.media_rules import unix_s
-from context_windows.formats.turns import message_members
+from context_windows.formats.turns import message_fields
 from context_windows.messages.parts import check_part
 from context_windows.messages.shapes import FormatError, object_or_empty
 from context_windows.preparation.fields import (
@@ -315,9 +315,9 @@ def _error(error: FormatError, field: str) -> InvalidInputError:
 def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
     """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
     there: Anthropic's and LangChain's do. Raises `InvalidInputError`."""
-    members = message_members(message)
-    if isinstance(usage := members.get("usage_metadata"), dict):
-        response = object_or_empty(members.get("response_metadata"))
+    fields = message_fields(message)
+    if isinstance(usage := fields.get("usage_metadata"), dict):
+        response = object_or_empty(fields.get("response_metadata"))
         model = response.get("model_name") or response.get("model") or response.get("model_id")
         usage = {"model": model, **usage}
     is_own = "stop_reason" in message

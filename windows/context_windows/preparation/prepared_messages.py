@@ -9,7 +9,7 @@ from hashlib import blake2b
 import msgspec
 
 from context_windows.formats.reading.usage import TokenUsage
-from context_windows.messages.file_stubs import by_digests, key_member
+from context_windows.messages.file_stubs import by_digests, key_field
 from context_windows.messages.parts import (
     CALL_AND_RESULT,
     TOOL_CHANGES,
@@ -135,7 +135,7 @@ def prepare_message(
             asked += message.usage.as_json()
         digest = blake2b(asked, digest_size=16).digest()
     if message.file_key:
-        said += key_member(message.file_key)
+        said += key_field(message.file_key)
     if message.window_version is not None:
         # Not part of the digest: a retry may have read the window again.
         said += b',"window_version":%d' % message.window_version

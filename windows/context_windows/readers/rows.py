@@ -21,7 +21,7 @@ from context_windows.formats.reading.message_fields import (
     STRUCTURED_FIELDS,
     format_fields,
 )
-from context_windows.formats.turns import message_members
+from context_windows.formats.turns import message_fields
 from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import MessageBody
 from context_windows.readers.chat_apps import read_sharegpt
@@ -217,10 +217,10 @@ class RowReader:
         if not isinstance(message.get("metadata", {}), dict):
             others["metadata"] = message.pop("metadata")
         if others:
-            members = message_members(message)
-            members["metadata"] = dict(members.get("metadata") or {})
-            self.left_out += keep_in_metadata(others, members)
-            kept = others.keys() & members["metadata"].keys()
+            fields = message_fields(message)
+            fields["metadata"] = dict(fields.get("metadata") or {})
+            self.left_out += keep_in_metadata(others, fields)
+            kept = others.keys() & fields["metadata"].keys()
             self.notes.update(f"Fields {name!r} kept as message metadata" for name in sorted(kept))
         return message
 

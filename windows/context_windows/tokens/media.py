@@ -18,7 +18,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
-from context_windows.messages.file_members import media_type
+from context_windows.messages.file_fields import media_type
 from context_windows.messages.file_stubs import Measures, Stub, parse_stub
 from context_windows.messages.media import (
     BINARY_TYPES,

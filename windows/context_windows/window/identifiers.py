@@ -192,7 +192,7 @@ def _in_json(root: Any) -> Iterator[Found]:
         elif type(value) is list and nesting < NESTING_MAX:
             pending += [(key, each, nesting + 1) for each in value[:VALUES_MAX][::-1]]
         elif type(value) is dict and nesting < NESTING_MAX:
-            pending += [(*member, nesting + 1) for member in _members(key, value)][::-1]
+            pending += [(*field, nesting + 1) for field in _fields(key, value)][::-1]
 
 
 def _decoded(text: str) -> Any:
@@ -211,7 +211,7 @@ def _decoded(text: str) -> Any:
         return text
 
 
-def _members(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+def _fields(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """The members of the object at `key`, each with the key under which its values are listed."""
     if value.get("type") == "text" and "text" in value:
         yield key, value["text"]  # a block of content

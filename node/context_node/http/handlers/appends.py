@@ -50,7 +50,7 @@ from context_node.state.messages.inline_files import (
 )
 from context_node.state.messages.texts import read_as_text
 from context_node.vocabularies import count_text_file
-from context_windows.messages.file_members import Member
+from context_windows.messages.file_fields import FileField
 from context_windows.messages.file_stubs import (
     BEGINNING_CHARS,
     KEY_CHARS,
@@ -373,7 +373,7 @@ class Upload:
         _check_rest(self._text_bytes, limits)
 
 
-def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[Member, bytes]]]:
+def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[FileField, bytes]]]:
     body, _ = parsing.decode_repaired(json, _ANY, depth_max)
     try:
         return body, find_references(body)

@@ -74,7 +74,7 @@ def read_said(
 
 def _speaker(message: dict[str, Any]) -> str:
     """The `name` of a message, or else that in its metadata. A tool's is in its text."""
-    name = formats.unknown_members(message).get("name") or message["metadata"].get("name")
+    name = formats.unknown_fields(message).get("name") or message["metadata"].get("name")
     return name[:NAME_CHARS_MAX] if isinstance(name, str) and message["role"] != "tool" else ""
 
 

@@ -111,7 +111,7 @@ class Variant(NamedTuple):
         writer = self.begin(metadata, preamble)
         step = writer.write([_decode(item.body) for item in items], finalize_max=0)
         assert step is not None
-        body = {**step.rest.members, writer.list_name: step.rest.elements, **step.finalized.members}
+        body = {**step.rest.fields, writer.list_name: step.rest.elements, **step.finalized.fields}
         body["omitted"] = step.finalized.omitted + step.rest.omitted
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
@@ -565,7 +565,7 @@ def _write(
 
 
 def _encoded(written: formats.Written) -> _Encoded:
-    members = {name: member(name, _encode(value)) for name, value in written.members.items()}
+    members = {name: member(name, _encode(value)) for name, value in written.fields.items()}
     return _Encoded(members, [*map(_encode, written.elements)], [*map(_encode, written.omitted)])
 
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 
-from context_windows.messages.file_members import (
+from context_windows.messages.file_fields import (
     LINK_FIELDS,
     URL_FIELDS,
-    Member,
-    file_members,
+    FileField,
+    file_fields,
     stub_in,
 )
 from context_windows.messages.file_stubs import Stub, inline_bytes, without_keys
@@ -27,23 +27,23 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
     """JSON with messages, without these keys. With a context's id, references replace the stubs in
-    `file_members`. The other stubs stay, for their contents."""
+    `file_fields`. The other stubs stay, for their contents."""
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
         return json
     messages = msgspec.json.decode(json)
-    for holder, name in file_members(messages):
+    for holder, name in file_fields(messages):
         stub = stub_in(holder[name])
         if stub is not None and stub.key in keys and not _is_link(holder, name):
             holder[name] = f"/v1/contexts/{references_to}/files/{stub.digest.hex()}"
     return encode_json(messages)
 
 
-def find_references(messages: Any) -> list[tuple[Member, bytes]]:
-    """The references in `file_members`, each with its digest. Raises `FormatError` for one in a
+def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
+    """The references in `file_fields`, each with its digest. Raises `FormatError` for one in a
     place that cannot have the content."""
     found = []
-    for holder, name in file_members(messages):
+    for holder, name in file_fields(messages):
         if match := _REFERENCE.fullmatch(holder[name]):
             if _is_link(holder, name):
                 raise FormatError(
@@ -58,7 +58,7 @@ def _is_link(holder: dict[str, Any], name: str) -> bool:
     return name in LINK_FIELDS or holder.get("type") == "url"
 
 
-def put_stub(member: Member, stub: Stub, media_type: str) -> None:
+def put_stub(field: FileField, stub: Stub, media_type: str) -> None:
     """Replace a reference by the stub of its file."""
-    holder, name = member
+    holder, name = field
     holder[name] = f"data:{media_type};base64,{stub.text}" if name in URL_FIELDS else stub.text

@@ -5,7 +5,7 @@
             ...    # body[found.start : found.end] is the base64 of b"".join(found.content)
 
 A file is long base64, wherever it stands: no format needs code of its own, and a parser never sees
-more than the rest. Whether a model gets it as a file or as text is decided later (`file_members`).
+more than the rest. Whether a model gets it as a file or as text is decided later (`file_fields`).
 
 Invariant: `written` gives back the same string. Other base64 is not found.
 """

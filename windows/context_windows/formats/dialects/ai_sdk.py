@@ -20,7 +20,7 @@ from context_windows.formats.turns import (
     Arrangement,
     Boundary,
     left_out,
-    request_members,
+    request_fields,
 )
 from context_windows.messages import shapes
 from context_windows.messages.media import UNKNOWN_TYPE, Media, parse_media
@@ -222,8 +222,8 @@ def _own(
         if speaker != USER:
             return []
         parts.append({"type": "text", "text": left_out(lost)})
-    members = object_or_empty(object_or_empty(message.get("source")).get("members"))
-    whole = request_members(members) | _own_message(message, speaker, parts)
+    fields = object_or_empty(object_or_empty(message.get("source")).get("members"))
+    whole = request_fields(fields) | _own_message(message, speaker, parts)
     return _with_files_behind_steps(whole, files) if files else [whole]
 
 

@@ -20,7 +20,7 @@ from context_windows.formats.turns import (
     Turn,
     has_foreign_media,
     left_out,
-    request_members,
+    request_fields,
     sole_original,
 )
 from context_windows.messages.media import UNKNOWN_TYPE, Media
@@ -29,7 +29,7 @@ from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, is_plac
 from context_windows.messages.shapes import Part, object_or_empty, string_or_empty
 
 _PLAIN_OUTPUTS = frozenset({"text", "json", "error-text", "error-json", "execution-denied"})
-_CALL_MEMBERS = ("providerExecuted", "providerOptions", "providerMetadata")
+_CALL_FIELDS = ("providerExecuted", "providerOptions", "providerMetadata")
 _OWN_PARTS = frozenset({"custom", "reasoning-file"})
 
 
@@ -81,14 +81,14 @@ def _message(
 ) -> dict[str, Any]:
     omitted.add_joined(pieces)
     original = sole_original(pieces) or {}
-    members = request_members(original, "role", "content")
+    fields = request_fields(original, "role", "content")
     if role != SYSTEM and not isinstance(original.get("content"), str):
-        return {"role": role, "content": content, **members}
+        return {"role": role, "content": content, **fields}
     for piece in pieces:
         if piece.kind != TEXT:
             omitted.add_dropped(piece, "a system message holds text only")
     text = "\n\n".join(piece.text for piece in pieces if piece.kind == TEXT)
-    return {"role": role, "content": text, **members}
+    return {"role": role, "content": text, **fields}
 
 
 def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
@@ -136,7 +136,7 @@ def _call(call: Piece, omitted: Omissions) -> list[Part]:
         made["providerExecuted"] = False
     made = _with_options(made, call)
     if call.original is not None:
-        made = {name: call.part[name] for name in call.part if name not in _CALL_MEMBERS} | made
+        made = {name: call.part[name] for name in call.part if name not in _CALL_FIELDS} | made
         if made != call.part | {"toolCallId": call.call_id, "toolName": call.name}:
             omitted.add(call, "converted", "a call changed so that the model takes it")
     if call.results and call.approvals:

@@ -25,7 +25,7 @@ from context_windows.formats.turns import (
     count_controls,
     has_foreign_media,
     left_out,
-    request_members,
+    request_fields,
     sole_original,
 )
 from context_windows.messages.media import IMAGE_TYPES, PDF, Media, decoded_text
@@ -41,7 +41,7 @@ from context_windows.messages.shapes import (
     typed_objects,
 )
 
-_MEMBERS = {
+_FIELDS = {
     "text": {"type", "text", "citations"},
     "image": {"type", "source", "transformations"},
     "document": {"type", "source", "citations", "context", "title"},
@@ -55,7 +55,7 @@ _MEMBERS = {
 """The members that the API knows, by block. It refuses any other, so blocks from other formats
 keep only these."""
 
-_TEXT_MEMBERS = {"type", "text"}
+_TEXT_FIELDS = {"type", "text"}
 
 _OWN_TOOLS = ("server_tool_use", "mcp_tool_use", "_tool_result")
 """Ends of the types of blocks in which Anthropic's own tools stand."""
@@ -157,13 +157,13 @@ def _message(
     original = sole_original(pieces)
     if original is None:
         return {"role": role, "content": blocks}
-    is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_MEMBERS
+    is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_FIELDS
     is_string = is_text and isinstance(original["content"], str) and original["role"] == role
     message = {"role": role, "content": blocks[0]["text"] if is_string else blocks}
     is_answer = original.get("type") == "message"  # All its other members are facts about it.
     if is_answer or len(original) == 2:
         return message
-    return message | request_members(original, "role", "content")
+    return message | request_fields(original, "role", "content")
 
 
 def _marked(
@@ -307,7 +307,7 @@ def _own_block(part: Part) -> Part:
 def _known(part: Part) -> Part | None:
     """A block without what the API does not know, and without the nulls of an answer. None if the
     block itself is unknown."""
-    known = _MEMBERS.get(part.get("type", ""))
+    known = _FIELDS.get(part.get("type", ""))
     if known is None:
         return None
     if part.keys() <= known and None not in part.values():

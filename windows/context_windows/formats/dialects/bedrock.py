@@ -29,7 +29,7 @@ from context_windows.formats.turns import (
     Turn,
     has_foreign_media,
     left_out,
-    request_members,
+    request_fields,
 )
 from context_windows.messages.media import BEDROCK_FORMATS, Media
 from context_windows.messages.outputs import MEDIA_TEXT, contents
@@ -203,13 +203,13 @@ def _block_again(part: Part) -> Part:
         if "is_error" in part:
             result["status"] = "error" if part["is_error"] else "success"
         return {"toolResult": {**result, **rest}}
-    members = {name: value for name, value in part.items() if name != "type"}
+    fields = {name: value for name, value in part.items() if name != "type"}
     if kind == "reasoning":
-        return {"reasoningContent": {"reasoningText": members}}
+        return {"reasoningContent": {"reasoningText": fields}}
     if kind == "redacted_thinking":
         return {"reasoningContent": {"redactedContent": part["data"]}}
     if kind == "search_result":
-        return {"searchResult": {**members, "content": _content_again(part["content"])}}
+        return {"searchResult": {**fields, "content": _content_again(part["content"])}}
     if kind == "document":
         given = part["source"]
         source = {"text": given.get("data")}
@@ -219,7 +219,7 @@ def _block_again(part: Part) -> Part:
     if kind == "file":
         media = Media("", part["mediaType"], part.get("data", ""), part.get("url", ""))
         return _file_block(media._replace(name=part.get("filename", "")), rest)
-    return members
+    return fields
 
 
 def _text_again(text: str, rest: Part) -> Part:
@@ -282,8 +282,8 @@ class _Writer:
 
     def write(self, turn: Turn) -> None:
         speaker = turn.speaker
-        if turn.pieces and request_members(turn.pieces[0].original or {}, "role", "content"):
-            self._omitted.add_lost_members(turn.message, [], "bedrock")
+        if turn.pieces and request_fields(turn.pieces[0].original or {}, "role", "content"):
+            self._omitted.add_lost_fields(turn.message, [], "bedrock")
         blocks = self._blocks(turn.pieces, speaker)
         if speaker == USER and all("cachePoint" in block for block, _ in blocks):
             blocks.insert(0, ({"text": left_out(turn.pieces)}, turn.pieces[0]))
@@ -476,7 +476,7 @@ def with_bytes(value: Any, name: str = "") -> Any:
     if name in ("input", "json", "metadata"):  # These are the application's own.
         return value
     if isinstance(value, dict):
-        return {member: with_bytes(each, member) for member, each in value.items()}
+        return {field: with_bytes(each, field) for field, each in value.items()}
     if isinstance(value, list):
         return [with_bytes(each) for each in value]
     if name in ("bytes", "redactedContent") and isinstance(value, str):

@@ -23,7 +23,7 @@ from context_windows.formats.turns import (
     CrossesBoundary,
     Turn,
     left_out,
-    request_members,
+    request_fields,
     sole_original,
     without_nulls,
 )
@@ -109,8 +109,8 @@ def _canonical(part: Part, counts: Counter[str], field: str) -> Part:
 
 
 def _file(part: Part) -> Part | None:
-    for member, where, name in (("inlineData", "data", "data"), ("fileData", "fileUri", "url")):
-        if isinstance(data := part.get(member), dict):
+    for field, where, name in (("inlineData", "data", "data"), ("fileData", "fileUri", "url")):
+        if isinstance(data := part.get(field), dict):
             data = _in_camel(data)
             made = {"type": "file", "mediaType": data.get("mimeType") or "", name: data.get(where)}
             title = data.get("displayName")
@@ -261,8 +261,8 @@ def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Conte
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
     omitted.add_joined(content.pieces)
     original = sole_original(content.pieces)
-    members = request_members(original, "role", "parts") if original else {}
-    return {"role": content.role, "parts": content.parts, **members}
+    fields = request_fields(original, "role", "parts") if original else {}
+    return {"role": content.role, "parts": content.parts, **fields}
 
 
 def _say(contents: list[_Content], said: _Content, rules: Rules) -> None:
@@ -290,8 +290,8 @@ def _say(contents: list[_Content], said: _Content, rules: Rules) -> None:
 def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Content]) -> None:
     parts = _parts(turn.pieces, rules, omitted)
     calls = turn.calls
-    sent = [part for part in parts if _member(part, "functionCall")]
-    if sent and rules.calls_need_signature and not _member(sent[0], "thoughtSignature"):
+    sent = [part for part in parts if _field(part, "functionCall")]
+    if sent and rules.calls_need_signature and not _field(sent[0], "thoughtSignature"):
         sent[0]["thoughtSignature"] = SKIPPED_SIGNATURE
         omitted.add_message(
             calls[0].message, "placeholder_added", "a stand-in signature added", calls[0].position
@@ -303,7 +303,7 @@ def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Conten
     responses = _Content(USER, [], [])
     behind: list[Part] = []
     for call, part in zip_longest(calls, sent):
-        has_id = "id" in _member(part, "functionCall") if part else rules.ids_in_calls
+        has_id = "id" in _field(part, "functionCall") if part else rules.ids_in_calls
         for result in call.results:
             response, media = _response(result, has_id, rules, omitted)
             responses.pieces.append(result)
@@ -318,7 +318,7 @@ def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Conten
         contents.append(_Content(USER, [], behind))
 
 
-def _member(part: Part, name: str) -> Any:
+def _field(part: Part, name: str) -> Any:
     """A member of a part in either spelling."""
     return part.get(name) or part.get(_SNAKE[name])
 
@@ -353,7 +353,7 @@ def _own_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
         return None
     if piece.is_refused:
         part = {name: part[name] for name in part if _CAMEL.get(name, name) != "thoughtSignature"}
-    if piece.kind == CALL and "id" in (call := _member(part, "functionCall")):
+    if piece.kind == CALL and "id" in (call := _field(part, "functionCall")):
         call["id"] = piece.call_id
         if piece.by_other_model and not rules.ids_in_calls:
             del call["id"]
@@ -398,7 +398,7 @@ def _response(
     if its call has one."""
     own = _original_part(result)
     if own is not None and omitted.is_as_it_came(result):
-        answer = _member(own, "functionResponse")
+        answer = _field(own, "functionResponse")
         has_files = bool(answer.get("parts")) and not rules.ids_in_calls  # since Gemini 3
         if isinstance(answer.get("response"), dict) and not has_files:
             if has_id and "id" in answer:

@@ -17,7 +17,7 @@ from context_windows.formats.turns import (
     Arrangement,
     Turn,
     left_out,
-    message_members,
+    message_fields,
     sole_original,
 )
 from context_windows.messages.media import Media
@@ -44,7 +44,7 @@ _CALL_BLOCKS = ("tool_call", "tool_use", "function_call", "tool_call_chunk")
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
     """The role and the canonical parts of a message."""
-    data = message_members(message)
+    data = message_fields(message)
     names = message.get("id")
     is_dumped = "kwargs" in message and isinstance(names, list)
     kind = names[-1] if is_dumped and names else message.get("type")
@@ -100,7 +100,7 @@ def detect_style(message: dict[str, Any]) -> str | None:
     """Words: `flat` if the members are not in `data`, as `message.model_dump()` writes them, `lc`
     if they are in `kwargs`, `list` if the content is one, `calls` if Claude's calls are in it
     too, and `reasoning` if that is in `additional_kwargs`."""
-    data = message_members(message)
+    data = message_fields(message)
     words = ["flat"] if data is message else ["lc"] if data is message.get("kwargs") else []
     content = data.get("content")
     words += ["reasoning"] * len(_reasoning(data))
@@ -180,9 +180,9 @@ _OF_CHUNKS = ("tool_call_chunks", "chunk_position", "metadata")
 """Members that a whole message has not. The last is the store's."""
 
 
-def _members(original: dict[str, Any]) -> dict[str, Any]:
+def _fields(original: dict[str, Any]) -> dict[str, Any]:
     return {
-        name: value for name, value in message_members(original).items() if name not in _OF_CHUNKS
+        name: value for name, value in message_fields(original).items() if name not in _OF_CHUNKS
     }
 
 
@@ -200,7 +200,7 @@ def _own_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
         is_renamed = (call.call_id, call.name) != came_as
         if is_renamed or call.call_id == NO_ID:
             return None
-    data = {**_members(original), "type": _TYPES[turn.speaker]}
+    data = {**_fields(original), "type": _TYPES[turn.speaker]}
     if any(not isinstance(call.get("args"), dict) for call in data.get("tool_calls") or ()):
         return None
     # Arguments that were no object may stand in one by now.
@@ -212,7 +212,7 @@ def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
     omitted.add_joined(turn.pieces)
     original = sole_original(turn.pieces)
-    data = _members(original) if original else {}
+    data = _fields(original) if original else {}
     extra = object_or_empty(data.get("additional_kwargs"))
     pieces = turn.pieces
     if extra.get("reasoning_content") and pieces[0].position == 0:
@@ -274,7 +274,7 @@ def _media(media: Media) -> Part:
 
 
 def _result(result: Piece, omitted: Omissions) -> dict[str, Any]:
-    own = _members(result.original) if result.original else {}
+    own = _fields(result.original) if result.original else {}
     value: Any = contents(result)
     if not isinstance(value, str):
         value = [made for piece in value if (made := _block(piece, omitted)) is not None]

@@ -17,15 +17,15 @@ from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
 from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
-    RESPONSE_MEMBERS,
+    RESPONSE_FIELDS,
     SYSTEM,
     USER,
     Arrangement,
     Turn,
     left_out,
-    request_members,
+    request_fields,
     sole_original,
-    unknown_members,
+    unknown_fields,
     without_nulls,
 )
 from context_windows.messages.envelopes import unpacked
@@ -157,7 +157,7 @@ def _tool_call(call: dict[str, Any], field: str) -> Part:
     target = call.get(kind)
     if not isinstance(target, dict):
         raise FormatError(f"{field}.{kind} must be an object.", f"{field}.{kind}")
-    extra = {name: call[name] for name in call if name not in ("id", "index", kind, *_CALL_MEMBERS)}
+    extra = {name: call[name] for name in call if name not in ("id", "index", kind, *_CALL_FIELDS)}
     part = {**extra, "type": "tool_call", "tool_call_id": call_id_in(call, "id", f"{field}.id")}
     if kind not in ("function", "custom"):
         return {**part, "name": string_or_empty(target.get("name")) or kind, "input": target}
@@ -238,7 +238,7 @@ def _is_content(part: Part, role: str) -> bool:
 
 
 def _call_again(part: Part, style: str | None) -> dict[str, Any]:
-    extra = {name: part[name] for name in part if name not in _CALL_MEMBERS}
+    extra = {name: part[name] for name in part if name not in _CALL_FIELDS}
     if part.get("custom"):
         target = {"name": part["name"], "input": part["input"]}
         return {"id": part["tool_call_id"], "type": "custom", "custom": target, **extra}
@@ -246,7 +246,7 @@ def _call_again(part: Part, style: str | None) -> dict[str, Any]:
     return {"id": part["tool_call_id"], "type": "function", "function": target, **extra}
 
 
-_CALL_MEMBERS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
+_CALL_FIELDS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
 
 
 # Windows: what the provider takes.
@@ -273,14 +273,14 @@ def _said(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None
             role = "developer"
         else:
             omitted.add_message(turn.message, "role_changed", "sent as a system message")
-    members = _own_members(pieces, rules, omitted)
+    fields = _own_fields(pieces, rules, omitted)
     is_list = _stays_a_list(pieces, rules, omitted)
     if len(pieces) == 1 and pieces[0].kind == TEXT and not is_list:
-        return {"role": role, "content": pieces[0].text, **members}
+        return {"role": role, "content": pieces[0].text, **fields}
     content = [made for piece in pieces if (made := _sent(piece, role, rules, omitted)) is not None]
     if not content and role == USER:
-        return {"role": role, "content": left_out(pieces), **members}
-    return {"role": role, "content": content, **members} if content else None
+        return {"role": role, "content": left_out(pieces), **fields}
+    return {"role": role, "content": content, **fields} if content else None
 
 
 def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> bool:
@@ -295,14 +295,14 @@ def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> 
     return True
 
 
-def _own_members(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def _own_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """The members of the pieces' originals beside role, content, reasoning and calls."""
-    members: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for piece in pieces:
-        if piece.by_other_model and (name := unknown_members(piece.message).get("name")):
-            members["name"] = name
+        if piece.by_other_model and (name := unknown_fields(piece.message).get("name")):
+            fields["name"] = name
         if piece.original is not None and not _WRITTEN.issuperset(piece.original):
-            members |= request_members(piece.original, *_WRITTEN, *_OF_ANSWERS)
+            fields |= request_fields(piece.original, *_WRITTEN, *_OF_ANSWERS)
             lost = [
                 name
                 for name in _OF_ANSWERS
@@ -312,12 +312,12 @@ def _own_members(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> d
                 omitted.add_message(
                     piece.message, "field_dropped", f"fields of answers only: {', '.join(lost)}"
                 )
-        if "name" in members and piece.kind != RESULT and not rules.speaker_names:
-            del members["name"]
+        if "name" in fields and piece.kind != RESULT and not rules.speaker_names:
+            del fields["name"]
             omitted.add_message(
                 piece.message, "field_dropped", "the model takes no name of a speaker"
             )
-    return members
+    return fields
 
 
 _WRITTEN = frozenset(
@@ -420,8 +420,8 @@ def _answer(pieces: list[Piece], rules: Rules, omitted: Omissions) -> dict[str, 
             if own := object_or_empty(envelope.calls.get(piece.part.get("tool_call_id", ""))):
                 function = object_or_empty(own.get("function")) | sent.get("function", {})
                 sent = own | sent | ({"function": function} if function else {})
-            elif "reasoning_details" not in envelope.members:
-                sent |= _signature_member(piece, not calls, rules, omitted)
+            elif "reasoning_details" not in envelope.fields:
+                sent |= _signature_field(piece, not calls, rules, omitted)
             calls.append(sent)
         elif envelope_of(piece):
             reasoning += [replace(piece, signature=None)] if piece.text else []
@@ -444,16 +444,16 @@ def _answer(pieces: list[Piece], rules: Rules, omitted: Omissions) -> dict[str, 
         del message["content"]
     elif original is not None and not original["content"]:
         message["content"] = original["content"]
-    message |= _reasoning_members(pieces, reasoning, rules, omitted)
-    message |= _own_members(pieces, rules, omitted)
-    message |= request_members(envelope.members, "role", "content", "tool_calls")
+    message |= _reasoning_fields(pieces, reasoning, rules, omitted)
+    message |= _own_fields(pieces, rules, omitted)
+    message |= request_fields(envelope.fields, "role", "content", "tool_calls")
     return {**message, "tool_calls": calls} if calls else message
 
 
-def foreign_members(answer: dict[str, Any]) -> dict[str, Any]:
+def foreign_fields(answer: dict[str, Any]) -> dict[str, Any]:
     """The members of a model's message that requests take, and that no Responses item has."""
     known = (*_WRITTEN - {"reasoning_details"}, *_OF_ANSWERS, "images")
-    return {name: value for name, value in request_members(answer, *known).items() if value}
+    return {name: value for name, value in request_fields(answer, *known).items() if value}
 
 
 def _may_be_mistral(rules: Rules) -> bool:
@@ -461,7 +461,7 @@ def _may_be_mistral(rules: Rules) -> bool:
     return not model.name or model.is_unidentified or model.provider == "mistral"
 
 
-def _reasoning_members(
+def _reasoning_fields(
     pieces: list[Piece], reasoning: list[Piece], rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
     """The reasoning of a message: under the names that it came with if the model is its writer,
@@ -549,12 +549,12 @@ def _call_sent(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     return {"id": call.call_id, "type": "function", "function": target}
 
 
-def _signature_member(
+def _signature_field(
     call: Piece, is_first: bool, rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
     """Gemini's signature for a call that does not have it in a place of this format."""
     original = call.original or {}
-    if original and (original.get("reasoning_details") or call.part.keys() - _CALL_MEMBERS):
+    if original and (original.get("reasoning_details") or call.part.keys() - _CALL_FIELDS):
         return {}
     value = call.signature.value if call.signature and call.signature.provider == "google" else ""
     if value and rules.model.provider != "google":
@@ -580,7 +580,7 @@ def _own_call(call: Piece) -> dict[str, Any] | None:
     own |= {"id": call.call_id, "type": own.get("type") or "function"}
     for kind in ("function", "custom"):
         if isinstance(target := own.get(kind), dict) and target.get("name"):
-            kept = {name: target[name] for name in target if name not in RESPONSE_MEMBERS}
+            kept = {name: target[name] for name in target if name not in RESPONSE_FIELDS}
             own[kind] = {**kept, "name": call.name}
     return own
 
@@ -604,7 +604,7 @@ def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any
         if original.get("role") == "function":
             omitted.add_message(result.message, "role_changed", "sent as a tool message")
         elif original:
-            message |= _own_members([result], rules, omitted)
+            message |= _own_fields([result], rules, omitted)
             is_own = not media and original.get("content") and not omitted.has(result)
             if is_own and _stays_a_list([result], rules, omitted):
                 message["content"] = original["content"]

@@ -80,18 +80,18 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
         return USER if is_task else "tool", _content_parts(item.get("content"))
     if is_unasked_output(item):
         return "tool", _content_parts(item["output"])
-    id_member = _CALL_IDS.get(kind, "call_id")
+    id_field = _CALL_IDS.get(kind, "call_id")
     # Tools that OpenAI runs itself have no id of a call.
-    has_id = bool(item.get(id_member)) or (id_member in item and kind.startswith(_OF_THE_APP))
+    has_id = bool(item.get(id_field)) or (id_field in item and kind.startswith(_OF_THE_APP))
     has_id = has_id and item.get("execution") != "server"
     if kind == PROGRAM and has_id:
-        return ASSISTANT, [{**_call(item, kind, id_member), "providerExecuted": True}]
+        return ASSISTANT, [{**_call(item, kind, id_field), "providerExecuted": True}]
     if kind == PROGRAM_OUTPUT and has_id:
-        return "tool", [{**_result(item, kind, id_member), "providerExecuted": True}]
+        return "tool", [{**_result(item, kind, id_field), "providerExecuted": True}]
     if kind.endswith(("_output", "_response")) and has_id:
-        return "tool", [_result(item, kind, id_member)]
+        return "tool", [_result(item, kind, id_field)]
     if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
-        return ASSISTANT, [_call(item, kind, id_member)]
+        return ASSISTANT, [_call(item, kind, id_field)]
     role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
     return role, [{name: item[name] for name in item if name != "metadata"}]
 
@@ -108,22 +108,22 @@ def _content_parts(content: Any) -> list[Part]:
     parts = []
     for position, block in enumerate(objects(content, "content")):
         kind = require_text(block.get("type"), f"content[{position}].type")
-        member = _BLOCKS.get(kind)
-        if member is None:
+        field = _BLOCKS.get(kind)
+        if field is None:
             parts.append(block)
-        elif not isinstance(block.get(member), str):
+        elif not isinstance(block.get(field), str):
             raise FormatError(
-                f"content[{position}].{member} must be a string.", f"content[{position}].{member}"
+                f"content[{position}].{field} must be a string.", f"content[{position}].{field}"
             )
-        elif member == "refusal":
+        elif field == "refusal":
             parts.append({"type": "text", "text": block["refusal"], "refusal": True})
         else:
             parts.append({**block, "type": "text"})
     return parts
 
 
-def _call(item: dict[str, Any], kind: str, id_member: str) -> Part:
-    part: Part = {"type": "tool_call", "tool_call_id": call_id_in(item, id_member, id_member)}
+def _call(item: dict[str, Any], kind: str, id_field: str) -> Part:
+    part: Part = {"type": "tool_call", "tool_call_id": call_id_in(item, id_field, id_field)}
     if kind == "function_call":
         name = require_text(item.get("name"), "name")
         return {**part, "name": name, "input": arguments_value(item.get("arguments"))}
@@ -136,11 +136,11 @@ def _call(item: dict[str, Any], kind: str, id_member: str) -> Part:
     return {**part, "name": kind.removesuffix("_call"), "input": value, "item": kind}
 
 
-def _result(item: dict[str, Any], kind: str, id_member: str) -> Part:
-    call_id = call_id_in(item, id_member, id_member)
+def _result(item: dict[str, Any], kind: str, id_field: str) -> Part:
+    call_id = call_id_in(item, id_field, id_field)
     value = item.get("output")
     if "output" not in item:
-        value = {name: item[name] for name in item if name not in (*_ADMINISTRATION, id_member)}
+        value = {name: item[name] for name in item if name not in (*_ADMINISTRATION, id_field)}
     part = {"type": "tool_result", "tool_call_id": call_id, "output": value}
     return part if kind == "function_call_output" else {**part, "item": kind}
 
@@ -202,8 +202,8 @@ def _call_item(part: Part, call_id: str, value: Any, style: str | None = None) -
 def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
     kind = part.get("item") or "function_call_output"
     # An output that is an object has a type, and the members of an item without `output` have none.
-    has_members = isinstance(value, dict) and "type" not in value
-    payload = value if has_members else {"output": value}
+    has_fields = isinstance(value, dict) and "type" not in value
+    payload = value if has_fields else {"output": value}
     return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **payload}
 
 

@@ -3,14 +3,14 @@
 from typing import Any
 
 from context_windows.formats.reading.registry import PARTS
-from context_windows.formats.turns import RESPONSE_MEMBERS
+from context_windows.formats.turns import RESPONSE_FIELDS
 
 CALL_FIELDS = ("tool_calls", "tool_call_id")
 STRUCTURED_FIELDS = ("tool_calls", "function_call", "parts", "metadata", "usage")
 """Their values are lists or objects, never texts."""
 
 _OF_ANTHROPIC = ("clear_at", "output_config")
-_MEMBERS = {
+_FIELDS = {
     PARTS: {"parts"},
     "openai": {
         *("content", "name", "tool_calls", "tool_call_id", "function_call", "refusal", "audio"),
@@ -24,7 +24,7 @@ _MEMBERS = {
     "anthropic": {
         *("type", "content", "model", "diagnostics", "input_transformations"),
         *_OF_ANTHROPIC,
-        *RESPONSE_MEMBERS,
+        *RESPONSE_FIELDS,
     },
     "gemini": {"parts"},
     "bedrock": {"content"},
@@ -40,13 +40,13 @@ _MEMBERS = {
 langchain-core 1.9.5, and what `formats.dialects` reads of other providers."""
 
 KNOWN_FIELDS = frozenset[str]().union(
-    *_MEMBERS.values(),
+    *_FIELDS.values(),
     ("cache_control", "prefix", "partial", "images", "thinking_blocks", "provider_specific_fields"),
     ("tools", "parsed"),
 )
 """Those of a message in any format, and what compatible servers and proxies add."""
 
-_ITEM_MEMBERS = frozenset(
+_ITEM_FIELDS = frozenset(
     {
         *("acknowledged_safety_checks", "action", "actions", "approval_request_id", "approve"),
         *("async", "background", "code", "compression", "container_id", "current_time", "deadline"),
@@ -63,4 +63,4 @@ _ITEM_MEMBERS = frozenset(
 def format_fields(message: dict[str, Any], format: str) -> set[str]:
     """The fields that such a message can have, without `role`, `id` and those of the store."""
     is_item = format == "openai-responses" and message.get("type", "message") != "message"
-    return _MEMBERS[format] | _ITEM_MEMBERS if is_item else _MEMBERS[format]
+    return _FIELDS[format] | _ITEM_FIELDS if is_item else _FIELDS[format]

@@ -25,9 +25,9 @@ from context_windows.formats.originals import (
 from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     Arrangement,
-    counted_members,
-    message_members,
-    request_members,
+    counted_fields,
+    message_fields,
+    request_fields,
 )
 from context_windows.messages.media import SPEECH_TYPES
 from context_windows.messages.parts import CALL_AND_RESULT, UNSEEN, part_kind
@@ -113,7 +113,7 @@ def _read(message: Any, format: str | None) -> Incoming:
         format = recognise(message)
     if not isinstance(message, dict):
         raise FormatError("A message must be an object.")
-    given = message_members(message)
+    given = message_fields(message)
     message_id = string_or_empty(given.get("id")) or None
     if format == PARTS:
         return Incoming(*parse_message(message), _metadata(given), message_id, None)
@@ -173,7 +173,7 @@ def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
         return []
     if len(source) == 1 and max(map(len, message["parts"]), default=0) <= 2:
         return []  # Most messages are a plain text.
-    found: list[tuple[int, Any, str]] = [(*each, "") for each in counted_members(message)]
+    found: list[tuple[int, Any, str]] = [(*each, "") for each in counted_fields(message)]
     if source["format"] in ("openai", "openai-responses") and len(source) > 1:
         original = as_it_came(message)
         calls = [each for each in enumerate(message["parts"]) if each[1]["type"] == "tool_call"]
@@ -227,7 +227,7 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
     for part in message["parts"]:
         if part["type"] != "text" or (len(part) > 2 and not takes_marks):
             return None
-    said = request_members(as_it_came(message))
+    said = request_fields(as_it_came(message))
     return said if _is_text_alone(said, came_in, format) else None
 
 
@@ -285,7 +285,7 @@ _RESPONSES_ITEMS = frozenset(
 
 # What a part of Gemini can hold (google-genai 3.10.0, `types.Part`), as the API and as Python
 # write it.
-_GEMINI_MEMBERS = frozenset(
+_GEMINI_FIELDS = frozenset(
     {
         "text", "thoughtSignature", "thought_signature",
         "functionCall", "functionResponse", "function_call", "function_response",
@@ -296,7 +296,7 @@ _GEMINI_MEMBERS = frozenset(
 )  # fmt: skip
 
 # The members that name a block of Bedrock (botocore 1.45.8, `ContentBlock`).
-_BEDROCK_MEMBERS = frozenset(
+_BEDROCK_FIELDS = frozenset(
     {
         "text", "image", "document", "video", "audio", "toolUse", "toolResult", "guardContent",
         "cachePoint", "reasoningContent", "citationsContent", "searchResult", "toolAddition",
@@ -317,7 +317,7 @@ _CONTENT = {
     **dict.fromkeys(("compaction", "fallback", "tool_addition", "tool_removal"), "anthropic"),
     "custom": "ai-sdk-model",
 }
-_OPENAI_MEMBERS = frozenset(
+_OPENAI_FIELDS = frozenset(
     {"tool_calls", "tool_call_id", "name", "reasoning", "reasoning_content", "reasoning_details"}
 )
 _MARKED = frozenset({"cache_control", "citations"})
@@ -366,7 +366,7 @@ def _by_parts(parts: list[Any], has_id: bool) -> str:
         if not isinstance(part, dict):
             continue
         kind = part.get("type")
-        if kind is None and not _GEMINI_MEMBERS.isdisjoint(part):
+        if kind is None and not _GEMINI_FIELDS.isdisjoint(part):
             return "gemini"
         if not isinstance(kind, str):
             break
@@ -380,11 +380,11 @@ def _by_content(message: dict[str, Any]) -> Iterator[str]:
     content = message.get("content")
     if "providerOptions" in message:
         yield "ai-sdk-model"
-    if not _OPENAI_MEMBERS.isdisjoint(message) or not isinstance(content, list):
+    if not _OPENAI_FIELDS.isdisjoint(message) or not isinstance(content, list):
         return
     for part in content:
         kind = part.get("type") if isinstance(part, dict) else None
-        if kind is None and isinstance(part, dict) and not _BEDROCK_MEMBERS.isdisjoint(part):
+        if kind is None and isinstance(part, dict) and not _BEDROCK_FIELDS.isdisjoint(part):
             yield "bedrock"
         elif kind in SPEECH_TYPES and ("type" in message or "transcript" in part):
             yield "openai-responses"  # a Realtime item

@@ -11,7 +11,7 @@ import msgspec
 from context_windows.formats.omissions import Reason
 from context_windows.messages.shapes import Part, compact, object_or_empty
 
-_MCP_MEMBERS = ("id", "annotations", "meta", "_meta")
+_MCP_FIELDS = ("id", "annotations", "meta", "_meta")
 _MARKS = ("cache_control", "cacheControl", "cachePoint")
 _HOLDERS = ("content", "tool_references", "providerOptions", "providerMetadata", "anthropic")
 """The members of a block in which further blocks or marks stand."""
@@ -49,7 +49,7 @@ class Repairs(msgspec.Struct):
             for name, each in block.items()
         }
         if is_anthropics and block.get("type") in ("text", "image", "document"):
-            for name in [name for name in _MCP_MEMBERS if name in block]:
+            for name in [name for name in _MCP_FIELDS if name in block]:
                 reasons.append(Reason("field_dropped", f"fields left out: {name}"))
                 del block[name]
         for name in _MARKS:

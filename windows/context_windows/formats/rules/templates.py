@@ -107,18 +107,18 @@ class _Shape:
             if joined and joined[-1].kind == piece.kind == TEXT:
                 if piece.message is turn.message and piece is not turn.pieces[0]:
                     self._omitted.add(piece, "joined", "joined to the text before it")
-                self._report_members(joined[-1], piece)
+                self._report_fields(joined[-1], piece)
                 joined[-1] = _text(f"{joined[-1].text}\n\n{piece.text}", joined[-1])
             else:
                 joined.append(piece)
         is_same = pieces is turn.pieces and len(joined) == len(pieces)
         return turn if is_same else _turn(turn.speaker, joined)
 
-    def _report_members(self, *texts: Piece) -> None:
+    def _report_fields(self, *texts: Piece) -> None:
         """Report what texts lose when they are written again, such as a speaker's name."""
         for piece in texts:
             if piece.original is not None:
-                self._omitted.add_lost_members(piece.message, [piece], "")
+                self._omitted.add_lost_fields(piece.message, [piece], "")
 
     def _without_media(self, turn: Turn) -> tuple[Turn, list[Piece]]:
         """The turn with results of text alone, and their media."""

@@ -29,7 +29,7 @@ from context_windows.formats.turns import (
     CrossesBoundary,
     LastTurn,
     Turn,
-    unknown_members,
+    unknown_fields,
 )
 from context_windows.messages.cuts import CUT_TEXT
 from context_windows.messages.outputs import contents
@@ -163,7 +163,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     if original is None and not (
         target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
     ):
-        omitted.add_lost_members(message, pieces, target.format)
+        omitted.add_lost_fields(message, pieces, target.format)
     if original is None and pieces and source_format(message) == "openai-responses":
         _name_tool(pieces, omitted)
     if role not in _ROLES:
@@ -175,12 +175,12 @@ def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
     """Give the call of a Responses item the name that its tool has in other formats. An output
     without a call becomes a user's text, so it gets a label."""
     first, message = pieces[0], pieces[0].message
-    if first.kind == CALL and (namespace := unknown_members(message).get("namespace")):
+    if first.kind == CALL and (namespace := unknown_fields(message).get("namespace")):
         first.name = qualified_name(namespace, first.name)
         omitted.add_message(message, "renamed", "tool renamed", first.position)
     elif message["source"].get("style") in ("output", "outputs"):
-        members = unknown_members(message)
-        name = qualified_name(members.get("namespace"), str(members.get("name") or "tool"))
+        fields = unknown_fields(message)
+        name = qualified_name(fields.get("namespace"), str(fields.get("name") or "tool"))
         pieces.insert(0, text_piece(f"[output of {name}]", message, first.position))
         omitted.add_message(message, "role_changed", "an output without a call sent as a user's")
 
@@ -433,10 +433,10 @@ def _next_speaker(turns: list[Turn], position: int) -> str:
     return next((turn.speaker for turn in turns[position:] if turn.speaker != SYSTEM), "")
 
 
-def _added_turn(text: str, **members: Any) -> Turn:
-    """A user's turn that no stored message has. `members` are those of its message."""
+def _added_turn(text: str, **fields: Any) -> Turn:
+    """A user's turn that no stored message has. `fields` are those of its message."""
     part = {"type": "text", "text": text}
-    message = {**members, "role": USER, "parts": [part], "metadata": {}}
+    message = {**fields, "role": USER, "parts": [part], "metadata": {}}
     return Turn(USER, message, [Piece(TEXT, part, message, 0, text)])
 
 

@@ -41,7 +41,7 @@ HELD_MESSAGES_MAX = 64
 RECALLED = "<recalled>\nQuotes"
 """The beginning of a recalled block that belongs to one question."""
 
-_MEMBERS = {
+_FIELDS = {
     ANTHROPIC: {"cache_control": {"type": "ephemeral"}},
     OPENAI: {"prompt_cache_breakpoint": {"mode": "explicit"}},
 }
@@ -50,7 +50,7 @@ _OPTIONS = {
     OPENAI: {"promptCacheBreakpoint": {"mode": "explicit"}},
 }
 """The same for the AI SDK."""
-_NAMES = frozenset(["cachePoint"]).union(*_MEMBERS.values(), *_OPTIONS.values())
+_NAMES = frozenset(["cachePoint"]).union(*_FIELDS.values(), *_OPTIONS.values())
 _HOLDERS = frozenset(
     {
         *("content", "parts", "data", "output", "value", "extras", ANTHROPIC, OPENAI, "bedrock"),
@@ -239,7 +239,7 @@ def _marked(element: Element, format: str, provider: str) -> Element | None:
                 options = "providerMetadata" if format == "ai-sdk" else "providerOptions"
                 block = _with_option(block, options, provider)
             else:
-                block = block | _MEMBERS[provider]
+                block = block | _FIELDS[provider]
             new = {**holder, name: [*blocks[:position], block, *blocks[position + 1 :]]}
             return new if holder is element else {**element, "data": new}
     return None

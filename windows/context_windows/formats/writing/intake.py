@@ -369,13 +369,13 @@ def _is_object(arguments: Any) -> bool:
     if not isinstance(arguments, str):
         return isinstance(arguments, dict)
     try:
-        _members(arguments)
+        _fields(arguments)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return False
     return True
 
 
-_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 # --- citations ----------------------------------------------------------------------------------

@@ -158,8 +158,8 @@ def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[J
         for function in tool.functions:
             if not (function.others.get("defer_loading") and format in tool.formats):
                 examples = function.others.get("input_examples")
-                members = _members(function, "parameters")
-                found.append(members | ({"examples": examples} if examples else {}))
+                fields = _fields(function, "parameters")
+                found.append(fields | ({"examples": examples} if examples else {}))
         if tool.hosted and "cachePoint" not in tool.hosted:
             found.append({"type": "", **tool.hosted})
     return found
@@ -337,19 +337,19 @@ def _owners(kind: str, given: Json) -> tuple[str, ...]:
     return CHAT, RESPONSES
 
 
-def _function(members: Json) -> Function:
-    name, description = members.get("name"), members.get("description") or ""
+def _function(fields: Json) -> Function:
+    name, description = fields.get("name"), fields.get("description") or ""
     if not isinstance(name, str) or not name:
         raise FormatError("needs a `name`.")
-    schema: Any = next((members[key] for key in _SCHEMAS if members.get(key) is not None), {})
+    schema: Any = next((fields[key] for key in _SCHEMAS if fields.get(key) is not None), {})
     if not isinstance(description, str) or not isinstance(schema, dict):
         raise FormatError("needs a text as its description, and a JSON Schema of its input.")
     if isinstance(schema.get("jsonSchema"), dict):  # `jsonSchema()` of the AI SDK
         schema = schema["jsonSchema"]
-    if str(schema.get("type")).isupper() or members.keys().isdisjoint({"type", *_SCHEMAS[:-1]}):
+    if str(schema.get("type")).isupper() or fields.keys().isdisjoint({"type", *_SCHEMAS[:-1]}):
         schema = _json_schema(schema)
     parameters = schema if "type" in schema else {"type": "object", "properties": {}, **schema}
-    others = _without(members, "type", "name", "description", *_SCHEMAS)
+    others = _without(fields, "type", "name", "description", *_SCHEMAS)
     return Function(name, description, parameters, others)
 
 
@@ -384,9 +384,9 @@ def _objects(given: Json, key: str) -> list[Json]:
     return found
 
 
-def _without(members: Json, *names: str) -> Json:
+def _without(fields: Json, *names: str) -> Json:
     """The other members that have a value. SDKs dump absent ones as null."""
-    return {key: value for key, value in members.items() if key not in names and value is not None}
+    return {key: value for key, value in fields.items() if key not in names and value is not None}
 
 
 # --- writing ----------------------------------------------------------------------------------
@@ -420,25 +420,25 @@ def _sent_name(function: Function) -> str:
     return qualified_name(function.others.get("namespace"), function.name)
 
 
-def _members(function: Function, schema_key: str) -> Json:
+def _fields(function: Function, schema_key: str) -> Json:
     described = {"description": function.description} if function.description else {}
     return {"name": function.name, **described, schema_key: function.parameters}
 
 
 _WRITERS: dict[str, Callable[[Function], Json]] = {
-    CHAT: lambda f: {"type": "function", "function": _members(f, "parameters") | f.others},
+    CHAT: lambda f: {"type": "function", "function": _fields(f, "parameters") | f.others},
     RESPONSES: lambda f: {
         "type": "function",
-        **_members(f, "parameters"),
+        **_fields(f, "parameters"),
         "strict": False,
         **f.others,
     },
-    "anthropic": lambda f: _members(f, "input_schema"),
-    "gemini": lambda f: _members(f, "parametersJsonSchema"),
+    "anthropic": lambda f: _fields(f, "input_schema"),
+    "gemini": lambda f: _fields(f, "parametersJsonSchema"),
     "bedrock": lambda f: {
-        "toolSpec": _members(f, "inputSchema") | {"inputSchema": {"json": f.parameters}}
+        "toolSpec": _fields(f, "inputSchema") | {"inputSchema": {"json": f.parameters}}
     },
-    AI_SDK: lambda f: _members(f, "inputSchema") | f.others,
+    AI_SDK: lambda f: _fields(f, "inputSchema") | f.others,
 }
 
 

@@ -87,7 +87,7 @@ class ProviderWindow(NamedTuple):
 class Written(msgspec.Struct, frozen=True):
     """A part of a request. It may share objects with the messages, so it must not be changed."""
 
-    members: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     """Members of the request other than its list, such as `system` and `tools`. Each is in one
     part of a request only."""
     elements: list[Any] = []
@@ -259,8 +259,8 @@ class Writer(msgspec.Struct, frozen=True):
         else:
             finalized, writer = Written(), replace(self, _tools=None)
         if tools := self._tools:
-            members, omitted = finalized.members | tools.members, tools.omitted + finalized.omitted
-            finalized = Written(members, finalized.elements, omitted)
+            fields, omitted = finalized.fields | tools.fields, tools.omitted + finalized.omitted
+            finalized = Written(fields, finalized.elements, omitted)
         rest, unplaced = writer._written(end)
         if unplaced:
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
@@ -294,12 +294,12 @@ class Writer(msgspec.Struct, frozen=True):
         """What a run from this position adds to the request, and all entries without a seq. The
         others stand in the order of their messages, which does not depend on the seams."""
         elements = run.body.pop(self.list_name)
-        members = {} if self._boundary.has_begun else run.body
+        fields = {} if self._boundary.has_begun else run.body
         if not (entries := run.omitted.entries()):
-            return Written(members, elements), self._unplaced
+            return Written(fields, elements), self._unplaced
         unplaced = {each for each in entries if each[0] is None and not each[4]}
         placed = sorted((e for e in entries if e not in unplaced), key=lambda each: each[0] or 0)
-        return Written(members, elements, _listed(placed)), self._unplaced | unplaced
+        return Written(fields, elements, _listed(placed)), self._unplaced | unplaced
 
 
 _WITH_MARKS = ("anthropic", "bedrock")
@@ -377,7 +377,7 @@ def write_window(
     step = writer.write(messages, finalize_max=0)
     assert step is not None
     finalized, rest = step.finalized, step.rest
-    body = {**rest.members, writer.list_name: rest.elements, **finalized.members}
+    body = {**rest.fields, writer.list_name: rest.elements, **finalized.fields}
     omitted = finalized.omitted + rest.omitted
     return ProviderWindow(body, omitted, step.waits_for, step.waiting_calls, step.ends_with)
 

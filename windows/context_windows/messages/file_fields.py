@@ -44,28 +44,28 @@ _OF_THE_APP = INPUT_FIELDS | {"metadata"}
 _OUTPUTS = frozenset({"output", "response", "result", "json"})
 
 
-Member = tuple[dict[str, Any], str]
+FileField = tuple[dict[str, Any], str]
 """An object, and the name of one of its strings."""
 
 
-def file_members(value: Any, name: str = "", is_output: bool = False) -> Iterator[Member]:
+def file_fields(value: Any, name: str = "", is_output: bool = False) -> Iterator[FileField]:
     """The strings that are meant for a file or a signature, in messages of any format. `name` is
     that of the member that has the value."""
     if isinstance(value, list):
         for each in value:
-            yield from file_members(each, name, is_output)
+            yield from file_fields(each, name, is_output)
     elif isinstance(value, dict) and not str(value.get("type")).startswith("data-"):
-        for member, each in value.items():
+        for field, each in value.items():
             if not isinstance(each, str):
-                if member not in _OF_THE_APP:
-                    yield from file_members(each, member, is_output or member in _OUTPUTS)
-            elif member in _SIGNATURES:
+                if field not in _OF_THE_APP:
+                    yield from file_fields(each, field, is_output or field in _OUTPUTS)
+            elif field in _SIGNATURES:
                 if not is_output:
-                    yield value, member
-            elif (member in URL_FIELDS or member in _DATA or member in LINK_FIELDS) and _is_file(
+                    yield value, field
+            elif (field in URL_FIELDS or field in _DATA or field in LINK_FIELDS) and _is_file(
                 value, name
             ):
-                yield value, member
+                yield value, field
 
 
 def _is_file(holder: dict[str, Any], name: str) -> bool:
@@ -86,7 +86,7 @@ def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
     shows another."""
     stated = {
         stub.digest: stated_mime(holder)
-        for holder, name in file_members(msgspec.json.decode(json))
+        for holder, name in file_fields(msgspec.json.decode(json))
         if name not in _SIGNATURES and (stub := stub_in(holder[name]))
     }
     files: dict[bytes, tuple[Stub, str]] = {}
