@@ -109,8 +109,8 @@ async def retried_response(
         stored = stored_response(last.messages[-1] if last.messages else None)
         if stored and stored.record.request == attempt.body:
             response = stored.record.response
-            is_behind_parent = chain is place.chain and "conversation" not in response
-            if is_behind_parent or time.time() - response["created_at"] < RETRY_S:
+            is_after_parent = chain is place.chain and "conversation" not in response
+            if is_after_parent or time.time() - response["created_at"] < RETRY_S:
                 return await chain.whole(stored)
     return None
 

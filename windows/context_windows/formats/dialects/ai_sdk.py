@@ -106,16 +106,16 @@ def _with_users_before_calls(
     """A user's text between two messages of the model, where the second one begins with a call.
     They cannot be joined: the app may go on with the last one, under its id."""
     finalized: list[dict[str, Any]] = []
-    is_behind_text = bool(boundary.of_dialect)
+    is_after_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
         is_model = message["role"] == ASSISTANT
-        if is_behind_text and is_model and _has_call(message["parts"]):
+        if is_after_text and is_model and _has_call(message["parts"]):
             text = {"type": "text", "text": OPENING_TEXT}
             finalized.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
             omitted.add_message(origin, "placeholder_added", f"{OPENING_TEXT} added before it")
         finalized.append(message)
-        is_behind_text = is_model and not _has_call(message["parts"][-1:])
-    boundary.of_dialect = is_behind_text
+        is_after_text = is_model and not _has_call(message["parts"][-1:])
+    boundary.of_dialect = is_after_text
     return finalized
 
 
@@ -224,7 +224,7 @@ def _own(
         parts.append({"type": "text", "text": left_out(lost)})
     fields = object_or_empty(object_or_empty(message.get("source")).get("members"))
     whole = request_fields(fields) | _own_message(message, speaker, parts)
-    return _with_files_behind_steps(whole, files) if files else [whole]
+    return _with_files_after_steps(whole, files) if files else [whole]
 
 
 def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
@@ -240,7 +240,7 @@ def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
     return [file for each in media if each and (file := _file(each))]
 
 
-def _with_files_behind_steps(
+def _with_files_after_steps(
     whole: dict[str, Any], files: dict[int, list[Part]]
 ) -> list[dict[str, Any]]:
     """A message in several, with the files of a step behind it once its calls have ended. The last
@@ -256,10 +256,10 @@ def _with_files_behind_steps(
         messages.append(
             {**whole, "id": whole["id"] if parts is steps[-1] else name, "parts": parts}
         )
-        behind = [file for part in parts for file in files.get(id(part), ())]
+        files_after = [file for part in parts for file in files.get(id(part), ())]
         calls = [part for part in parts if part_kind(part) == CALL_AND_RESULT]
-        if behind and all(call["state"].startswith("output-") for call in calls):
-            messages.append({"id": f"{name}-files", "role": USER, "parts": behind})
+        if files_after and all(call["state"].startswith("output-") for call in calls):
+            messages.append({"id": f"{name}-files", "role": USER, "parts": files_after})
     return messages
 
 
@@ -356,7 +356,7 @@ def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict
     omitted.add_joined(pieces)
     message = pieces[0].message
     parts: list[Part] = []
-    behind: list[Part] = []
+    files_after: list[Part] = []
     for piece in pieces:
         made = _part(piece, speaker)
         if made is None:
@@ -368,7 +368,7 @@ def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict
             if media:
                 omitted.add(result, "moved", "media of a result sent in a user's message")
                 sent = (each.media for each in media if each.media)
-                behind += [made for each in sent if (made := _file(each))]
+                files_after += [made for each in sent if (made := _file(each))]
     while parts and parts[-1]["type"] == "reasoning":
         omitted.add(pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
         parts.pop()
@@ -376,8 +376,8 @@ def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict
         parts = [{"type": "text", "text": left_out(pieces)}]
     made = {"id": message.get("id") or _id_by_position(message), "role": speaker, "parts": parts}
     messages = [made] if parts else []
-    if behind and all(piece.results for piece in pieces if piece.kind == CALL):
-        messages.append({"id": f"{made['id']}-files", "role": USER, "parts": behind})
+    if files_after and all(piece.results for piece in pieces if piece.kind == CALL):
+        messages.append({"id": f"{made['id']}-files", "role": USER, "parts": files_after})
     return messages
 
 

@@ -169,7 +169,7 @@ def _answers(
         results = turn.results
     results = [result for result in results if id(result) not in hosted]
     messages: list[tuple[str, list[Piece], list[Part]]] = []
-    behind: list[Part] = []
+    files_after: list[Part] = []
     # Results that came in messages of their own stay there.
     for _, run in groupby(results, lambda each: each.original is not None and id(each.message)):
         messages.append(("tool", list(run), []))
@@ -178,7 +178,7 @@ def _answers(
             if not rules.media_in_results and made["output"]["type"] == "content":
                 text, media = text_and_media(result)
                 made["output"] = {"type": "text", "value": text}
-                behind += [
+                files_after += [
                     _file(each.media) for each in media if each.media and each.media.data_url
                 ]
                 omitted.add(result, "moved", "media of a result sent in a user's message")
@@ -189,8 +189,8 @@ def _answers(
     ]:
         messages = messages or [("tool", [], [])]
         messages[-1][2].extend(approvals)
-    if behind and all(call.results for call in turn.calls):
-        messages.append((USER, [], behind))
+    if files_after and all(call.results for call in turn.calls):
+        messages.append((USER, [], files_after))
     return messages
 
 

@@ -288,14 +288,16 @@ class _Writer:
         if speaker == USER and all("cachePoint" in block for block, _ in blocks):
             blocks.insert(0, ({"text": left_out(turn.pieces)}, turn.pieces[0]))
         self._say(speaker, blocks)
-        behind: list[Piece] = []
+        files_after: list[Piece] = []
         if turn.results:
-            results = [self._result(result, behind) for result in turn.results]
+            results = [self._result(result, files_after) for result in turn.results]
             self.messages.append({"role": USER, "content": results})
             self._omitted.add_joined(turn.results)
             self._last = turn.results[-1:]
-        if behind and all(call.results for call in turn.calls):
-            self._say(USER, [({"text": MEDIA_TEXT}, behind[0]), *self._blocks(behind, USER)])
+        if files_after and all(call.results for call in turn.calls):
+            self._say(
+                USER, [({"text": MEDIA_TEXT}, files_after[0]), *self._blocks(files_after, USER)]
+            )
 
     def _blocks(self, pieces: Sequence[Piece], speaker: str) -> list[tuple[Part, Piece]]:
         blocks: list[tuple[Part, Piece]] = []
@@ -432,17 +434,17 @@ class _Writer:
         signed = {"text": piece.text, "signature": signature.value}
         return {"reasoningContent": {"reasoningText": signed}}
 
-    def _result(self, result: Piece, behind: list[Piece]) -> Part:
-        """A result's block. Media that the model may not take there goes to `behind`."""
+    def _result(self, result: Piece, files_after: list[Piece]) -> Part:
+        """A result's block. Media that the model may not take there goes to `files_after`."""
         part, is_own = result.part, _is_own(result) and "tool_call_id" in result.part
-        made: Part = {"toolUseId": result.call_id, "content": self._content(result, behind)}
+        made: Part = {"toolUseId": result.call_id, "content": self._content(result, files_after)}
         if is_own:
             made |= object_or_empty(part.get("bedrock"))
         if (is_own and "is_error" in part) or (result.is_error and self._has_own_features):
             made["status"] = "error" if result.is_error else "success"
         return {"toolResult": made}
 
-    def _content(self, result: Piece, behind: list[Piece]) -> list[Part]:
+    def _content(self, result: Piece, files_after: list[Piece]) -> list[Part]:
         value = result.value
         is_foreign = has_foreign_media(result, lambda item: item.get("type") != "text")
         if _is_own(result) and is_foreign:
@@ -459,7 +461,7 @@ class _Writer:
         for piece in found:
             is_image = piece.media is not None and piece.media.kind == "image"
             is_inside = piece.kind == TEXT or (is_image and self._has_own_features)
-            (inside if is_inside else behind).append(piece)
+            (inside if is_inside else files_after).append(piece)
         return [block for block, _ in self._blocks(inside, USER)] or [{"text": MEDIA_TEXT}]
 
 

@@ -301,21 +301,21 @@ def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Conten
     if not calls:
         return
     responses = _Content(USER, [], [])
-    behind: list[Part] = []
+    files_after: list[Part] = []
     for call, part in zip_longest(calls, sent):
         has_id = "id" in _field(part, "functionCall") if part else rules.ids_in_calls
         for result in call.results:
             response, media = _response(result, has_id, rules, omitted)
             responses.pieces.append(result)
             responses.parts.append(response)
-            behind += media
+            files_after += media
     if any(map(is_not, responses.pieces, turn.results)):
         for result in responses.pieces:
             omitted.add_message(result.message, "moved", "sent in the order of the calls")
     if responses.parts:
         contents.append(responses)
-    if behind and all(call.results for call in calls):
-        contents.append(_Content(USER, [], behind))
+    if files_after and all(call.results for call in calls):
+        contents.append(_Content(USER, [], files_after))
 
 
 def _field(part: Part, name: str) -> Any:

@@ -596,7 +596,7 @@ def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any
             for result in results:
                 omitted.add_message(result.message, "moved", "sent in the order of the calls")
     messages: list[dict[str, Any]] = []
-    behind: list[Part] = []
+    files_after: list[Part] = []
     for result in results:
         text, media = text_and_media(result)
         message: dict[str, Any] = {"role": "tool", "tool_call_id": result.call_id, "content": text}
@@ -619,8 +619,8 @@ def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any
                 )
             else:
                 omitted.add(result, "moved", "media of a result sent in a user's message")
-                behind.append(made)
-    if behind and all(call.results for call in calls):
+                files_after.append(made)
+    if files_after and all(call.results for call in calls):
         text_part = {"type": "text", "text": MEDIA_TEXT}
-        messages.append({"role": "user", "content": [text_part, *behind]})
+        messages.append({"role": "user", "content": [text_part, *files_after]})
     return messages
