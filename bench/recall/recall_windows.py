@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
-from context_windows.formats.writing.cache_marks import ANTHROPIC
+from context_windows.formats.writing.cache_breakpoints import ANTHROPIC
 from context_windows.replay.prompt_caches import BlockReader, PromptCache
 from context_windows.tokens import DEFAULT_TOKENIZER
 from locomo import Question

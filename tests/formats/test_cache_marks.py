@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_windows.formats import write_window
-from context_windows.formats.writing.cache_marks import RECALLED, count_marks
+from context_windows.formats.writing.cache_breakpoints import RECALLED, count_breakpoints
 from formats.conversations import conversations
 from formats.test_writer import MARK, Caller, call, follow, numbered, result, said, text
 from formats.validators import FORMATS, Submission, validate_all
@@ -30,7 +30,7 @@ def marked(request: Json) -> list[int]:
     """The positions of the marked messages, of which the system prompt is the first."""
     system = [{"content": request["system"]}] if "system" in request else []
     elements = [*system, *request.get("messages", request.get("input"))]
-    return [at for at, each in enumerate(elements) for _ in range(count_marks(each))]
+    return [at for at, each in enumerate(elements) for _ in range(count_breakpoints(each))]
 
 
 @pytest.mark.parametrize("format", FOR_CLAUDE)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
-from context_windows.formats.writing.cache_marks import RECALLED
+from context_windows.formats.writing.cache_breakpoints import RECALLED
 from context_windows.formats.writing.intake import Intake
 from context_windows.messages.parts import CALL, to_pieces
 from context_windows.messages.rewrites import Rewrite

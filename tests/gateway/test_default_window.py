@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from context_windows import fit
-from context_windows.formats.writing.cache_marks import ANTHROPIC
+from context_windows.formats.writing.cache_breakpoints import ANTHROPIC
 from context_windows.replay.prompt_caches import BlockReader, PromptCache
 from context_windows.window.list_entries import QUOTES_END, QUOTES_HEADING
 from contextstore import Store

@@ -15,7 +15,7 @@ from context_windows import Cache, fit
 from context_windows.api.settings import Arguments, Settings, read_settings
 from context_windows.compaction.history_replay import Replay
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
-from context_windows.formats.writing.cache_marks import ANTHROPIC, OPENAI, marking_provider
+from context_windows.formats.writing.cache_breakpoints import ANTHROPIC, OPENAI, breakpoint_provider
 from context_windows.readers.files import Conversation, open_conversations
 from context_windows.readers.transcripts import AppCompaction
 from context_windows.replay import methods, scores
@@ -61,7 +61,7 @@ def test_a_cache_serves_what_its_provider_would(
 
 
 def test_some_models_cache_only_a_longer_beginning() -> None:
-    request = [Block(b"a", 3_000, is_marked=True)]
+    request = [Block(b"a", 3_000, has_breakpoint=True)]
     assert PromptCache("anthropic", "claude-sonnet-4-5").serve(request).written == 3_000
     assert PromptCache("anthropic", "claude-opus-4-5").serve(request).written == 0
 
@@ -258,7 +258,7 @@ def test_our_bill_is_that_of_the_requests_that_fit_writes(model: str, policy: st
     messages += [{"role": "assistant", "parts": [each[0]["parts"][0] for each in wide]}]
     messages += [*(each[1] for each in wide), *work(12, "v")]
     settings, known = settings_for(7_000, policy, model), Cache()
-    cache = PromptCache(marking_provider(settings.format, settings.model), model)
+    cache = PromptCache(breakpoint_provider(settings.format, settings.model), model)
     reader = BlockReader(settings.format, model, settings.tokenizer)
     given = {"model": model, "budget": 7_000, "policy": policy, "format": settings.format}
 

@@ -18,7 +18,7 @@ from typing import Any
 from yarl import URL
 
 from context_windows import tokens
-from context_windows.formats.writing.cache_marks import count_marks, without_marks
+from context_windows.formats.writing.cache_breakpoints import count_breakpoints, without_breakpoints
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 from contextstore import AsyncStore
 from support.api.http_api import Api
@@ -331,7 +331,7 @@ class Chats:
         self._check_hidden(context_id, active, window)
         marked = (await self.api.get(path + FOR_CLAUDE)).json
         self._check_thinking(marked)
-        marks = count_marks([marked.get("system"), marked["messages"]])
+        marks = count_breakpoints([marked.get("system"), marked["messages"]])
         assert bool(marked["messages"]) <= marks <= 4, "W4"
 
     def _check_hidden(self, context_id: str, active: list[Message], window: Message) -> None:
@@ -526,7 +526,7 @@ def _as_read(window: Message, count: int) -> list[Any]:
     said = [{"content": window.get("system", [])}, *window["messages"][:count]]
     return [
         (each.get("role"), [{"type": "text", "text": content}] if type(content) is str else content)
-        for each in without_marks(said)
+        for each in without_breakpoints(said)
         for content in [each["content"]]
     ]
 

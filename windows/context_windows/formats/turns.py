@@ -29,7 +29,7 @@ RECEIVED_TEXT = "[results received]"
 """The model's turn between results and a user's words, where one message cannot have both."""
 
 
-CACHE_MARKS_MAX = 4
+CACHE_BREAKPOINTS_MAX = 4
 """Anthropic refuses a request with more `cache_control`, and Bedrock one with more cache points."""
 
 
@@ -55,7 +55,7 @@ class Arrangement(msgspec.Struct):
     """Its members for dialects stand before the turns. The dialect moves them."""
     waiting: Sequence[Piece] = ()
     """Calls at the end without a result."""
-    marked: list["Marked"] = []
+    breakpoint_blocks: list["BreakpointBlock"] = []
     """The dialect adds its blocks that have cache marks, in their order."""
 
 
@@ -337,12 +337,12 @@ HELD_MESSAGES_MAX = 64
 """A message with a mark is not settled until so many follow it, or enough newer marks."""
 
 
-class Marked(NamedTuple):
+class BreakpointBlock(NamedTuple):
     """A block of a request that has marks."""
 
-    marks: int
+    breakpoints: int
     is_system: bool
-    unmark: Callable[[], None]
+    remove_breakpoints: Callable[[], None]
     """Takes the marks from the request, and reports that."""
 
 
@@ -352,11 +352,13 @@ class Room(NamedTuple):
     total: int
     """Without those of the tools, and of the system prompt once that is settled."""
     least: int = 0
-    most: int = CACHE_MARKS_MAX
+    most: int = CACHE_BREAKPOINTS_MAX
     """The settled messages stay as they are if later ones leave them `[least, most]`."""
 
 
-def limit_marks(room: Room, finalizing: Sequence[Marked], rest: Sequence[Marked]) -> Room:
+def limit_breakpoints(
+    room: Room, finalizing: Sequence[BreakpointBlock], rest: Sequence[BreakpointBlock]
+) -> Room:
     """Unmark the blocks that do not fit. Returns the room behind `finalizing`. Raises
     `ChangesWindow` if a block that was settled earlier would lose or regain its marks.
 
@@ -373,27 +375,27 @@ def limit_marks(room: Room, finalizing: Sequence[Marked], rest: Sequence[Marked]
     return Room(total, room.least + kept, min(most, room.most + kept))
 
 
-def _fit(blocks: Sequence[Marked], total: int) -> Room:
+def _fit(blocks: Sequence[BreakpointBlock], total: int) -> Room:
     """Keep the newest marks that fit. Returns the rooms that would keep the same."""
-    kept, most = 0, CACHE_MARKS_MAX
+    kept, most = 0, CACHE_BREAKPOINTS_MAX
     for block in reversed(blocks):
-        if kept + block.marks <= total:
-            kept += block.marks
+        if kept + block.breakpoints <= total:
+            kept += block.breakpoints
         else:
-            block.unmark()
-            most = min(most, kept + block.marks - 1)
+            block.remove_breakpoints()
+            most = min(most, kept + block.breakpoints - 1)
     return Room(total, kept, most)
 
 
 def first_held(messages: Sequence[Message], room: Room) -> int:
     """The position of the first message whose mark may soon give way; else their number."""
-    first, marks = len(messages), 0
+    first, breakpoints = len(messages), 0
     for position in reversed(range(len(messages))[-HELD_MESSAGES_MAX:]):
-        if marks >= room.total:
+        if breakpoints >= room.total:
             break
-        found = sum(map(_marks, messages[position]["parts"]))
+        found = sum(map(_count_breakpoints, messages[position]["parts"]))
         if found and not all(map(_is_system, messages[: position + 1])):
-            first, marks = position, marks + found
+            first, breakpoints = position, breakpoints + found
     return first
 
 
@@ -401,7 +403,7 @@ def _is_system(message: Message) -> bool:
     return message["role"] in ("system", "developer")
 
 
-def _marks(part: Any) -> int:
+def _count_breakpoints(part: Any) -> int:
     return count_controls(part) + ("cachePoint" in part)
 
 

@@ -12,7 +12,11 @@ import msgspec
 
 from context_windows import tokens
 from context_windows.api.settings import Settings
-from context_windows.formats.writing.cache_marks import LOOKBACK_BLOCKS, OPENAI, OPENING_CHARS_MIN
+from context_windows.formats.writing.cache_breakpoints import (
+    LOOKBACK_BLOCKS,
+    OPENAI,
+    OPENING_CHARS_MIN,
+)
 from context_windows.messages.parts import CALL, RESULT, TEXT, Piece, to_pieces
 from context_windows.replay.needs import normalized, strings
 from context_windows.replay.prompt_caches import Prefixes, digest
@@ -118,20 +122,20 @@ class View:
                 return message
         return None
 
-    def marks(self, provider: str) -> list[int]:
-        """The blocks that `formats.writing.cache_marks` marks, ascending."""
+    def breakpoints(self, provider: str) -> list[int]:
+        """The blocks that `formats.writing.cache_breakpoints` marks, ascending."""
         turns = self._turns
         has_system = bool(turns) and turns[0].speaker == "system"
-        marked = turns[:has_system]
-        marked += [each for each in turns[has_system:][:1] if each.size_bytes >= OPENING_CHARS_MIN]
+        chosen = turns[:has_system]
+        chosen += [each for each in turns[has_system:][:1] if each.size_bytes >= OPENING_CHARS_MIN]
         if provider != OPENAI:
             if len(turns) >= 3 and turns[-1].end - turns[-3].end >= LOOKBACK_BLOCKS:
-                marked.append(turns[-3])
-            marked += turns[-1:]
+                chosen.append(turns[-3])
+            chosen += turns[-1:]
         if turns and turns[-1].speaker == "user":
             before = (each for each in turns[-3:-1] if provider != OPENAI or each.speaker == "user")
-            marked += [*before][-1:]
-        return sorted({each.end - 1 for each in marked})
+            chosen += [*before][-1:]
+        return sorted({each.end - 1 for each in chosen})
 
     def _add(self, item: Item) -> None:
         message = self._contents.of(item)

@@ -3,8 +3,8 @@
     blocks, cache = BlockReader("anthropic", model, tokenizer), PromptCache(ANTHROPIC)
     used = cache.serve(blocks.read(request))
 
-The rules and their sources are those of `formats.writing.cache_marks`. A pause that is longer than
-`CACHE_LIFETIME_MS` empties the cache.
+The rules and their sources are those of `formats.writing.cache_breakpoints`. A pause that is longer
+than `CACHE_LIFETIME_MS` empties the cache.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,16 +15,16 @@ import msgspec
 
 from context_windows import formats, tokens
 from context_windows.compaction.pauses import CACHE_LIFETIME_MS
-from context_windows.formats.writing.cache_marks import (
+from context_windows.formats.writing.cache_breakpoints import (
     LOOKBACK_BLOCKS,
     OPENAI,
-    count_marks,
-    without_marks,
+    count_breakpoints,
+    without_breakpoints,
 )
 from context_windows.models.catalog import Model, profile_of
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
-OPENAI_MARKS_MAX, OPENAI_POSITIONS_MAX = 3, 80
+OPENAI_BREAKPOINTS_MAX, OPENAI_POSITIONS_MAX = 3, 80
 """The marks that GPT-5.6 writes besides its own at the end, and the positions that it compares."""
 
 _encode = msgspec.json.Encoder(order="sorted").encode
@@ -35,7 +35,7 @@ class Block(NamedTuple):
 
     digest: bytes
     tokens: int
-    is_marked: bool = False
+    has_breakpoint: bool = False
 
 
 class Input(NamedTuple):
@@ -64,12 +64,12 @@ class BlockReader:
         return blocks
 
     def _blocks(self, message: dict[str, Any]) -> list[Block]:
-        (read,) = formats.read(without_marks(message), self._format)
+        (read,) = formats.read(without_breakpoints(message), self._format)
         counts = tokens.count_parts(self._tokenizer, read.parts, self._model)
         counts[0] += MESSAGE_OVERHEAD_TOKENS
         digests = [digest(_encode([read.role, part])) for part in read.parts]
         *first, last = map(Block, digests, counts)
-        return [*first, last._replace(is_marked=count_marks(message) > 0)]
+        return [*first, last._replace(has_breakpoint=count_breakpoints(message) > 0)]
 
 
 class Prefixes:
@@ -87,9 +87,9 @@ class Prefixes:
 
 
 class PromptCache:
-    """The cache for one conversation. `provider` is the result of `marking_provider`. Without one,
-    any beginning of an earlier request is cached. Each request begins with `prompt_tokens` that all
-    conversations share, so they are always cached."""
+    """The cache for one conversation. `provider` is the result of `breakpoint_provider`. Without
+    one, any beginning of an earlier request is cached. Each request begins with `prompt_tokens`
+    that all conversations share, so they are always cached."""
 
     def __init__(self, provider: str, model: Model = "", prompt_tokens: int = 0) -> None:
         self._provider, self._prompt_tokens = provider, prompt_tokens
@@ -103,28 +103,30 @@ class PromptCache:
         prefixes = Prefixes()
         for block in blocks:
             prefixes.add(block.digest, block.tokens)
-        marks = [at for at, block in enumerate(blocks) if block.is_marked]
-        return self.serve_marked(prefixes, marks, at_ms)
+        breakpoints = [at for at, block in enumerate(blocks) if block.has_breakpoint]
+        return self.serve_with_breakpoints(prefixes, breakpoints, at_ms)
 
-    def serve_marked(self, prefixes: Prefixes, marks: Sequence[int], at_ms: int) -> Input:
+    def serve_with_breakpoints(
+        self, prefixes: Prefixes, breakpoints: Sequence[int], at_ms: int
+    ) -> Input:
         """`serve`, for a request whose blocks at these ascending positions are marked."""
         if at_ms - self._used_ms > CACHE_LIFETIME_MS:
             self._written.clear()
         self._used_ms, keys, sizes = at_ms, prefixes.keys, prefixes.sizes
         searched: Sequence[int] = range(len(keys))
         if not self._provider:
-            marks = searched
+            breakpoints = searched
         elif self._provider == OPENAI:
-            marks = [*marks[-OPENAI_MARKS_MAX:], *searched[-1:]]
+            breakpoints = [*breakpoints[-OPENAI_BREAKPOINTS_MAX:], *searched[-1:]]
             latest = {*[*self._written][-OPENAI_POSITIONS_MAX:]}
             searched = [at for at in searched if keys[at] in latest]
         else:
-            searched = [at for end in marks for at in searched[: end + 1][-LOOKBACK_BLOCKS:]]
+            searched = [at for end in breakpoints for at in searched[: end + 1][-LOOKBACK_BLOCKS:]]
         read = max((sizes[at] for at in searched if keys[at] in self._written), default=0)
-        marks = [at for at in marks if sizes[at] >= self._tokens_min]
-        for at in marks:
+        breakpoints = [at for at in breakpoints if sizes[at] >= self._tokens_min]
+        for at in breakpoints:
             self._written[keys[at]] = self._written.pop(keys[at], None)
-        written = max(0, sizes[marks[-1]] - read) if marks else 0
+        written = max(0, sizes[breakpoints[-1]] - read) if breakpoints else 0
         total = sizes[-1] if sizes else 0
         return Input(self._prompt_tokens + total, self._prompt_tokens + read, written)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from context_windows import tokens
 from context_windows.api.settings import Settings
-from context_windows.formats.writing.cache_marks import marking_provider
+from context_windows.formats.writing.cache_breakpoints import breakpoint_provider
 from context_windows.messages.parts import CALL, call_and_result
 from context_windows.preparation.histories import History
 from context_windows.replay import methods
@@ -73,7 +73,7 @@ class _Run:
 
     def __init__(self, recording: Recording, settings: Settings, prices: Prices) -> None:
         self._recording, self._settings, self._prices = recording, settings, prices
-        self._provider = marking_provider(settings.format, settings.model)
+        self._provider = breakpoint_provider(settings.format, settings.model)
         self._cache = PromptCache(self._provider, settings.model, recording.prompt_tokens)
         self._view = View(recording.contents, settings.preamble.sizes.tokens)
         self._score, self._now_ms = Score(), 0
@@ -134,7 +134,9 @@ class _Run:
     def _send(self, window: Sequence[Item], output_tokens: int = 0) -> None:
         """Bill one request."""
         view = self._view = self._view.moved_to(window)
-        used = self._cache.serve_marked(view.prefixes, view.marks(self._provider), self._now_ms)
+        used = self._cache.serve_with_breakpoints(
+            view.prefixes, view.breakpoints(self._provider), self._now_ms
+        )
         self._score.bill += self._prices.of(used, output_tokens)
         self._score.tokens += used.total
         self._score.cached_tokens += used.read

@@ -19,7 +19,7 @@ from itertools import groupby, pairwise
 
 import msgspec
 
-from context_windows.formats.writing.cache_marks import RECALLED
+from context_windows.formats.writing.cache_breakpoints import RECALLED
 from context_windows.window.blocks import with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.ranges import Range, merged, without

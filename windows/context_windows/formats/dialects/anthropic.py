@@ -14,13 +14,13 @@ from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
-    CACHE_MARKS_MAX,
+    CACHE_BREAKPOINTS_MAX,
     SYSTEM,
     USER,
     Arrangement,
     Boundary,
+    BreakpointBlock,
     CrossesBoundary,
-    Marked,
     Turn,
     count_controls,
     has_foreign_media,
@@ -129,7 +129,7 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     messages = [_message(*each, omitted) for each in written]
     if (systems or boundary.role == SYSTEM) and not rules.is_history:
         messages = system_before_user(messages, systems, boundary, omitted)
-    arranged.marked += _marked(system, written, omitted)
+    arranged.breakpoint_blocks += _breakpoint_blocks(system, written, omitted)
     is_apart = before.is_apart
     if written:
         boundary.role, pieces, _ = written[-1]
@@ -166,33 +166,43 @@ def _message(
     return message | request_fields(original, "role", "content")
 
 
-def _marked(
+def _breakpoint_blocks(
     system: list[Part], written: Sequence[tuple[str, list[Piece], list[Part]]], omitted: Omissions
-) -> list[Marked]:
+) -> list[BreakpointBlock]:
     """The blocks that have `cache_control`."""
     return [
-        Marked(marks, blocks is system, partial(_unmark, blocks, position, pieces, omitted))
+        BreakpointBlock(
+            breakpoints,
+            blocks is system,
+            partial(_remove_breakpoints, blocks, position, pieces, omitted),
+        )
         for _, pieces, blocks in ((SYSTEM, [], system), *written)
         for position, block in enumerate(blocks)
-        if len(block) > 2 and (marks := count_controls(block))
+        if len(block) > 2 and (breakpoints := count_controls(block))
     ]
 
 
-def _unmark(blocks: list[Part], position: int, pieces: list[Piece], omitted: Omissions) -> None:
-    blocks[position] = _unmarked(blocks[position])
-    marked = [each.message for each in pieces if count_controls(each.part)]
-    for message in marked or [{"seq": None}]:
+def _remove_breakpoints(
+    blocks: list[Part], position: int, pieces: list[Piece], omitted: Omissions
+) -> None:
+    blocks[position] = _without_breakpoints(blocks[position])
+    breakpoint_blocks = [each.message for each in pieces if count_controls(each.part)]
+    for message in breakpoint_blocks or [{"seq": None}]:
         omitted.add_message(
-            message, "cache_mark_changed", f"cache_control beyond {CACHE_MARKS_MAX}"
+            message, "cache_mark_changed", f"cache_control beyond {CACHE_BREAKPOINTS_MAX}"
         )
 
 
-def _unmarked(block: Any) -> Any:
+def _without_breakpoints(block: Any) -> Any:
     if not count_controls(block):
         return block
     rest = {name: value for name, value in block.items() if name != "cache_control"}
     inner = block.get("content")
-    return {**rest, "content": [*map(_unmarked, inner)]} if isinstance(inner, list) else rest
+    return (
+        {**rest, "content": [*map(_without_breakpoints, inner)]}
+        if isinstance(inner, list)
+        else rest
+    )
 
 
 def _blocks(

@@ -19,13 +19,13 @@ from context_windows.formats.omissions import Omissions
 from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
-    CACHE_MARKS_MAX,
+    CACHE_BREAKPOINTS_MAX,
     RECEIVED_TEXT,
     SYSTEM,
     USER,
     Arrangement,
+    BreakpointBlock,
     CrossesBoundary,
-    Marked,
     Turn,
     has_foreign_media,
     left_out,
@@ -273,7 +273,7 @@ class _Writer:
         self._names: Counter[str] = Counter()
         """Of the documents behind the seam."""
         self._boundary = arranged.boundary
-        self._marked = arranged.marked
+        self._breakpoint_blocks = arranged.breakpoint_blocks
 
     def move_boundary(self) -> None:
         self._boundary.names = self._boundary.names.plus(self._names.elements())
@@ -367,14 +367,16 @@ class _Writer:
         if "document" in content[-1] and before["type"] == "text" and before["text"].isspace():
             content.append({"text": before["text"]})  # Few documents take a point right behind.
         content.append(block)
-        self._marked.append(
-            Marked(1, content is self.system, partial(self._unmark, content, block, piece))
+        self._breakpoint_blocks.append(
+            BreakpointBlock(
+                1, content is self.system, partial(self._remove_breakpoints, content, block, piece)
+            )
         )
 
-    def _unmark(self, content: list[Part], point: Part, piece: Piece) -> None:
+    def _remove_breakpoints(self, content: list[Part], point: Part, piece: Piece) -> None:
         content[:] = [each for each in content if each is not point]
         self._omitted.add(
-            piece, "cache_mark_changed", f"Bedrock takes {CACHE_MARKS_MAX} cache points"
+            piece, "cache_mark_changed", f"Bedrock takes {CACHE_BREAKPOINTS_MAX} cache points"
         )
 
     def _block(self, piece: Piece, speaker: str) -> Part | str:

@@ -223,9 +223,11 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
         return as_it_came(message)
     if came_in not in WITH_CONTENT or format not in WITH_CONTENT:
         return None
-    takes_marks = format == "anthropic" or not model.name or model.caching.accepts_cache_control
+    takes_breakpoints = (
+        format == "anthropic" or not model.name or model.caching.accepts_cache_control
+    )
     for part in message["parts"]:
-        if part["type"] != "text" or (len(part) > 2 and not takes_marks):
+        if part["type"] != "text" or (len(part) > 2 and not takes_breakpoints):
             return None
     said = request_fields(as_it_came(message))
     return said if _is_text_alone(said, came_in, format) else None

@@ -12,7 +12,7 @@ from context_windows.formats.omissions import Reason
 from context_windows.messages.shapes import Part, compact, object_or_empty
 
 _MCP_FIELDS = ("id", "annotations", "meta", "_meta")
-_MARKS = ("cache_control", "cacheControl", "cachePoint")
+_BREAKPOINT_FIELDS = ("cache_control", "cacheControl", "cachePoint")
 _HOLDERS = ("content", "tool_references", "providerOptions", "providerMetadata", "anthropic")
 """The members of a block in which further blocks or marks stand."""
 _UNIONS = ("anyOf", "oneOf", "allOf")
@@ -52,15 +52,15 @@ class Repairs(msgspec.Struct):
             for name in [name for name in _MCP_FIELDS if name in block]:
                 reasons.append(Reason("field_dropped", f"fields left out: {name}"))
                 del block[name]
-        for name in _MARKS:
-            if not isinstance(mark := block.get(name), dict):
+        for name in _BREAKPOINT_FIELDS:
+            if not isinstance(control := block.get(name), dict):
                 continue
-            if mark.get("ttl") != "1h":
+            if control.get("ttl") != "1h":
                 self.has_short_mark = True
             elif self.has_short_mark:
                 why = "a cache mark of an hour behind one of 5 minutes gets 5 minutes"
                 reasons.append(Reason("cache_mark_changed", why))
-                block[name] = {**mark, "ttl": "5m"}
+                block[name] = {**control, "ttl": "5m"}
         return block
 
     def _is_gone(self, block: Part) -> bool:

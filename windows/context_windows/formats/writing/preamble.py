@@ -255,7 +255,7 @@ def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[
     return names
 
 
-def count_marks(written: Json) -> int:
+def count_breakpoints(written: Json) -> int:
     """The marks for the prompt cache in what `write_tools` gave."""
     tools = written.get("toolConfig", written).get("tools")
     if not isinstance(tools, list):

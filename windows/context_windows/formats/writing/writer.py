@@ -29,7 +29,7 @@ from context_windows.formats.reading.registry import DIALECTS, LISTS, PARTS, fin
 from context_windows.formats.rules.acceptance import HISTORY, Target, find_rules
 from context_windows.formats.rules.repairs import Repairs, without_top_union
 from context_windows.formats.turns import (
-    CACHE_MARKS_MAX,
+    CACHE_BREAKPOINTS_MAX,
     SYSTEM,
     Arrangement,
     Boundary,
@@ -39,19 +39,19 @@ from context_windows.formats.turns import (
     Room,
     find_boundaries,
     first_held,
-    limit_marks,
+    limit_breakpoints,
 )
 from context_windows.formats.writing.arrangement import arrange
-from context_windows.formats.writing.cache_marks import (
-    Marks,
+from context_windows.formats.writing.cache_breakpoints import (
+    Breakpoints,
+    breakpoint_provider,
     first_unfinalized,
-    marking_provider,
-    with_marks,
+    with_breakpoints,
 )
 from context_windows.formats.writing.intake import Intake, Measure, Taken, as_model_reads
 from context_windows.formats.writing.preamble import (
     app_names,
-    count_marks,
+    count_breakpoints,
     instructions_message,
     take_instructions,
     unchanged_names,
@@ -134,7 +134,7 @@ class _Saved(msgspec.Struct, array_like=True):
     repairs: Repairs
     taken: Taken | None
     unplaced: frozenset[Entry]
-    marks: Marks
+    breakpoints: Breakpoints
 
 
 class Writer(msgspec.Struct, frozen=True):
@@ -153,7 +153,7 @@ class Writer(msgspec.Struct, frozen=True):
     """Until the first step."""
     _unplaced: frozenset[Entry] = frozenset()
     """Entries of `omitted` for summaries, which have no seq. They stand last, and each once."""
-    _marks: Marks = Marks()
+    _breakpoints: Breakpoints = Breakpoints()
 
     @property
     def format(self) -> str:
@@ -184,7 +184,7 @@ class Writer(msgspec.Struct, frozen=True):
             replace(self._repairs, tool_names=None),
             self._taken,
             self._unplaced,
-            self._marks,
+            self._breakpoints,
         )
         return msgspec.msgpack.encode(saved)
 
@@ -199,7 +199,9 @@ class Writer(msgspec.Struct, frozen=True):
         target = self._target._replace(rewrites=saved.rewrites)
         repairs = replace(saved.repairs, tool_names=self._repairs.tool_names)
         state = saved.boundary, saved.room, repairs, saved.taken
-        return Writer(target, self._measure, *state, _unplaced=saved.unplaced, _marks=saved.marks)
+        return Writer(
+            target, self._measure, *state, _unplaced=saved.unplaced, _breakpoints=saved.breakpoints
+        )
 
     def write(self, messages: Sequence[Message], finalize_max: int | None = None) -> Step | None:
         """Write the messages from this position on. Only the first `finalize_max` may be settled.
@@ -209,9 +211,9 @@ class Writer(msgspec.Struct, frozen=True):
         if self.format == PARTS:
             finalized, rest = list(messages[:last]), list(messages[last:])
             return Step(self, last, Written({}, finalized), Written({}, rest))
-        if self.format in _WITH_MARKS:
+        if self.format in _WITH_BREAKPOINTS:
             last = min(last, first_held(messages, self._room))
-        if self._marks.provider:
+        if self._breakpoints.provider:
             last = min(last, first_unfinalized(messages))
         for position in find_boundaries(messages, last):
             try:
@@ -241,21 +243,30 @@ class Writer(msgspec.Struct, frozen=True):
             target = target._replace(rewrites=intake.rewrites)
         arranged = arrange(intake.messages, target, boundary, omitted)
         # The field for instructions cannot have a mark.
-        has_field = target.format == "openai-responses" and not self._marks.provider
+        has_field = target.format == "openai-responses" and not self._breakpoints.provider
         field = take_instructions(arranged) if has_field else {}
         body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
         writer = Writer(target, self._measure, boundary, self._room, repairs, intake.taken())
-        return _Run(replace(writer, _marks=self._marks), arranged, body, omitted)
+        return _Run(replace(writer, _breakpoints=self._breakpoints), arranged, body, omitted)
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
         """The step that settles the `count` messages of `finalizing`. Raises `CrossesBoundary`."""
-        room, marked = self._room, finalizing.arranged.marked if finalizing else ()
-        if marked or end.arranged.marked or room.most < CACHE_MARKS_MAX:
-            room = limit_marks(room, marked, end.arranged.marked)
-        marks = self._add_marks(finalizing, end) if self._marks.provider else self._marks
+        room, breakpoint_blocks = (
+            self._room,
+            finalizing.arranged.breakpoint_blocks if finalizing else (),
+        )
+        if breakpoint_blocks or end.arranged.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
+            room = limit_breakpoints(room, breakpoint_blocks, end.arranged.breakpoint_blocks)
+        breakpoints = (
+            self._add_breakpoints(finalizing, end)
+            if self._breakpoints.provider
+            else self._breakpoints
+        )
         if finalizing:
             finalized, unplaced = self._written(finalizing)
-            writer = replace(finalizing.writer, _room=room, _unplaced=unplaced, _marks=marks)
+            writer = replace(
+                finalizing.writer, _room=room, _unplaced=unplaced, _breakpoints=breakpoints
+            )
         else:
             finalized, writer = Written(), replace(self, _tools=None)
         if tools := self._tools:
@@ -269,7 +280,7 @@ class Writer(msgspec.Struct, frozen=True):
         ends_with = end.arranged.boundary.ends_with
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
-    def _add_marks(self, finalizing: _Run | None, end: _Run) -> Marks:
+    def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
         """Put our cache marks into the bodies. Returns the state behind `finalizing`. Raises
         `CrossesBoundary`."""
         name, first, is_first = (
@@ -280,15 +291,15 @@ class Writer(msgspec.Struct, frozen=True):
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
         finalized = [*system, *finalizing.body[name]] if finalizing else []
         elements = [*(finalized or system), *end.body[name]]
-        marked, marks = with_marks(
-            self._marks, self.format, elements, len(finalized), is_first=is_first
+        annotated, breakpoints = with_breakpoints(
+            self._breakpoints, self.format, elements, len(finalized), is_first=is_first
         )
         if system:
-            first["system"] = marked[0]["content"]
+            first["system"] = annotated[0]["content"]
         if finalizing:
-            finalizing.body[name] = marked[len(system) : len(finalized)]
-        end.body[name] = marked[len(finalized or system) :]
-        return marks
+            finalizing.body[name] = annotated[len(system) : len(finalized)]
+        end.body[name] = annotated[len(finalized or system) :]
+        return breakpoints
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
         """What a run from this position adds to the request, and all entries without a seq. The
@@ -302,7 +313,7 @@ class Writer(msgspec.Struct, frozen=True):
         return Written(fields, elements, _listed(placed)), self._unplaced | unplaced
 
 
-_WITH_MARKS = ("anthropic", "bedrock")
+_WITH_BREAKPOINTS = ("anthropic", "bedrock")
 """Formats whose dialects report cache marks."""
 
 
@@ -346,12 +357,14 @@ def begin(
         repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.
     for position in range(len(tools) if tools and not rules.tools else 0):
         omitted.add_tool(position, "tool_dropped", "the model takes no tools")
-    provider = marking_provider(format, rules.model) if cache_marks else ""
-    marks = Marks(provider, count_marks(of_tools))
-    room = Room(max(0, CACHE_MARKS_MAX - marks.used))
+    provider = breakpoint_provider(format, rules.model) if cache_marks else ""
+    breakpoints = Breakpoints(provider, count_breakpoints(of_tools))
+    room = Room(max(0, CACHE_BREAKPOINTS_MAX - breakpoints.used))
     first = instructions_message(instructions) if instructions else None
     written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
-    return Writer(target, measure, Boundary(), room, repairs, None, first, written, _marks=marks)
+    return Writer(
+        target, measure, Boundary(), room, repairs, None, first, written, _breakpoints=breakpoints
+    )
 
 
 def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omissions) -> Any:

@@ -21,7 +21,13 @@ later mark the end themselves, write three more marks, and look back without a l
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from context_windows.formats.turns import ASSISTANT, CACHE_MARKS_MAX, SYSTEM, USER, CrossesBoundary
+from context_windows.formats.turns import (
+    ASSISTANT,
+    CACHE_BREAKPOINTS_MAX,
+    SYSTEM,
+    USER,
+    CrossesBoundary,
+)
 from context_windows.messages.shapes import Message, Part, compact, object_or_empty
 from context_windows.models.profiles import ModelProfile
 
@@ -58,7 +64,7 @@ _HOLDERS = frozenset(
     }
 )
 
-_MARKABLE = {
+_BREAKPOINT_TYPES = {
     "anthropic": ("text", "image", "document", "search_result", "tool_use", "tool_result"),
     "openai-responses": ("input_text", "input_image", "input_file"),
     "ai-sdk-model": ("text", "tool-result"),
@@ -66,7 +72,7 @@ _MARKABLE = {
 """The types of blocks that take a mark. In other formats it is text alone."""
 
 
-def marking_provider(format: str, model: ModelProfile) -> str:
+def breakpoint_provider(format: str, model: ModelProfile) -> str:
     """The kind of cache breakpoints that a request in this format needs; empty for none."""
     kind = model.caching.breakpoints
     if format == "bedrock":
@@ -78,24 +84,26 @@ def marking_provider(format: str, model: ModelProfile) -> str:
     return kind if kind and is_carried and format != "gemini" else ""
 
 
-def count_marks(value: Any) -> int:
+def count_breakpoints(value: Any) -> int:
     """The marks in elements or blocks of any format."""
     if isinstance(value, list):
-        return sum(map(count_marks, value))
+        return sum(map(count_breakpoints, value))
     if not isinstance(value, dict):
         return 0
     own = sum(value[name] is not None for name in _NAMES.intersection(value))
-    return own + sum(count_marks(value[name]) for name in _HOLDERS.intersection(value))
+    return own + sum(count_breakpoints(value[name]) for name in _HOLDERS.intersection(value))
 
 
-def without_marks(value: Any) -> Any:
+def without_breakpoints(value: Any) -> Any:
     """Elements or blocks in the format of OpenAI or Anthropic, without their marks."""
     if isinstance(value, list):
-        return [*map(without_marks, value)]
+        return [*map(without_breakpoints, value)]
     if not isinstance(value, dict):
         return value
     kept = (name for name in value if name not in _NAMES)
-    return {name: without_marks(value[name]) if name in _HOLDERS else value[name] for name in kept}
+    return {
+        name: without_breakpoints(value[name]) if name in _HOLDERS else value[name] for name in kept
+    }
 
 
 def first_unfinalized(messages: Sequence[Message]) -> int:
@@ -110,11 +118,11 @@ def first_unfinalized(messages: Sequence[Message]) -> int:
     return least
 
 
-class Marks(NamedTuple):
+class Breakpoints(NamedTuple):
     """The marks in the settled part of a request."""
 
     provider: str = ""
-    """The result of `marking_provider`."""
+    """The result of `breakpoint_provider`."""
     used: int = 0
     """Ours and the app's, with those of the tools."""
     has_apps: bool = False
@@ -126,65 +134,65 @@ class Marks(NamedTuple):
     """Whether the position before the first recalled block is settled."""
 
 
-def with_marks(
-    before: Marks, format: str, elements: Sequence[Element], finalized: int, *, is_first: bool
-) -> tuple[list[Element], Marks]:
+def with_breakpoints(
+    before: Breakpoints, format: str, elements: Sequence[Element], finalized: int, *, is_first: bool
+) -> tuple[list[Element], Breakpoints]:
     """The elements behind the settled part, with our marks, and the state behind the first
     `finalized` of them. If they are the first, a system prompt that is no element of the request
     must stand before them as one. Raises `CrossesBoundary`."""
-    marked, provider = list(elements), before.provider
+    annotated, provider = list(elements), before.provider
     roles = [*map(_role, elements)]
     said = next((at for at, role in enumerate(roles) if role != SYSTEM), len(roles))
     said *= is_first
-    apps = [*map(count_marks, elements)]
+    apps = [*map(count_breakpoints, elements)]
     has_apps = before.has_apps or any(apps[said:])
     if (not is_first and has_apps != before.expects_apps) or (
         (finalized or not is_first) and len(elements) - finalized < 3
     ):
         raise CrossesBoundary
-    left = CACHE_MARKS_MAX - before.used - sum(apps)
+    left = CACHE_BREAKPOINTS_MAX - before.used - sum(apps)
 
-    def mark(position: int, spare: int) -> bool:
+    def add_breakpoint(position: int, spare: int) -> bool:
         """Returns whether the element can have a mark."""
         nonlocal left
-        new = _marked(marked[position], format, provider)
-        if new is not None and left > spare and not count_marks(marked[position]):
-            marked[position], left = new, left - 1
+        new = _with_breakpoint(annotated[position], format, provider)
+        if new is not None and left > spare and not count_breakpoints(annotated[position]):
+            annotated[position], left = new, left - 1
         return new is not None
 
     block = place = None
     if not has_apps:
         if said:
-            mark(said - 1, 1)
+            add_breakpoint(said - 1, 1)
         if is_first and said < len(roles) and len(compact(elements[said])) >= OPENING_CHARS_MIN:
-            mark(said, 1)
+            add_breakpoint(said, 1)
     if not (has_apps or before.has_block):
         block = next((at for at, each in enumerate(elements) if _is_block(each, roles[at])), None)
         if block is not None:
-            place = next((at for at in reversed(range(block)) if mark(at, 1)), None)
+            place = next((at for at in reversed(range(block)) if add_breakpoint(at, 1)), None)
         is_finalized = block is not None and place is None and not is_first
         if is_finalized != before.expects_block:
             raise CrossesBoundary
-    after = Marks(
+    after = Breakpoints(
         provider,
-        before.used + count_marks(marked[:finalized]),
+        before.used + count_breakpoints(annotated[:finalized]),
         before.has_apps or any(apps[said:finalized]),
         has_apps,
         before.has_block or (block is not None and block < finalized),
         block is not None and (place is None or place < finalized),
     )
-    if provider != OPENAI and marked:
-        mark(len(marked) - 1, 0)
+    if provider != OPENAI and annotated:
+        add_breakpoint(len(annotated) - 1, 0)
         newest = sum(len(_blocks(each)) for each in elements[-2:])
-        if newest >= LOOKBACK_BLOCKS and len(marked) >= 3 and not has_apps:
-            mark(len(marked) - 3, 0)
+        if newest >= LOOKBACK_BLOCKS and len(annotated) >= 3 and not has_apps:
+            add_breakpoint(len(annotated) - 3, 0)
     if roles[-1:] == [USER] and not has_apps:
-        for at in reversed(range(len(marked))[-3:-1]):
+        for at in reversed(range(len(annotated))[-3:-1]):
             # A mark would turn the text of OpenAI's result into a list, and the next request back.
-            is_result = provider == OPENAI and _is_result(marked[at])
-            if count_marks(marked[at]) or (not is_result and mark(at, 0)):
+            is_result = provider == OPENAI and _is_result(annotated[at])
+            if count_breakpoints(annotated[at]) or (not is_result and add_breakpoint(at, 0)):
                 break
-    return marked, after
+    return annotated, after
 
 
 def _role(element: Element) -> str:
@@ -218,7 +226,7 @@ def _is_block(element: Element, role: str) -> bool:
     return role == USER and any(type(text) is str and text.startswith(RECALLED) for text in texts)
 
 
-def _marked(element: Element, format: str, provider: str) -> Element | None:
+def _with_breakpoint(element: Element, format: str, provider: str) -> Element | None:
     """A copy with a mark on its last block that takes one; None if none does."""
     role, blocks = _role(element), _blocks(element)
     if not blocks or (provider == OPENAI and role == ASSISTANT):
@@ -234,7 +242,10 @@ def _marked(element: Element, format: str, provider: str) -> Element | None:
         if isinstance(holder[name], str):
             blocks = [{"type": "input_text", "text": holder[name]}]
     for position, block in reversed([*enumerate(map(object_or_empty, blocks))]):
-        if block.get("type") in _MARKABLE.get(format, ("text",)) and block.get("text") != "":
+        if (
+            block.get("type") in _BREAKPOINT_TYPES.get(format, ("text",))
+            and block.get("text") != ""
+        ):
             if format.startswith("ai-sdk"):
                 options = "providerMetadata" if format == "ai-sdk" else "providerOptions"
                 block = _with_option(block, options, provider)
