@@ -29,8 +29,8 @@ def _totals(shard: StoredShard) -> dict[str, object]:
                         call.item.seq,
                         call.part,
                         call.marker is not None,
-                        call.bond.root().tokens,
-                        call.bond.root().in_prefix,
+                        call.unit_totals.root().tokens,
+                        call.unit_totals.root().in_prefix,
                     )
                     for call in calls
                 ]
@@ -44,7 +44,12 @@ def _totals(shard: StoredShard) -> dict[str, object]:
                 window.waiting,
                 window.stable_count,
             )
-            flags = (sorted(window.loose), window.is_stale, window.stable_seq, window.forced)
+            flags = (
+                sorted(window.pending_reasoning),
+                window.is_stale,
+                window.stable_seq,
+                window.forced,
+            )
             seen[name] = (
                 bodies,
                 numbers,

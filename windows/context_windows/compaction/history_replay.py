@@ -67,7 +67,7 @@ class Replay:
     def checkpoint(self) -> Checkpoint:
         """The present state."""
         window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
-        closed = None if window.open_calls or window.loose else _copied(window)
+        closed = None if window.open_calls or window.pending_reasoning else _copied(window)
         state = tuple(window.items), window.rewrites, self._removed
         return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
 
@@ -129,4 +129,4 @@ class Replay:
 def _copied(closed: Window) -> Window:
     """A copy that can grow by itself."""
     roles = set(closed.reasoning_roles)
-    return replace(closed.copy(), open_calls={}, loose={}, reasoning_roles=roles)
+    return replace(closed.copy(), open_calls={}, pending_reasoning={}, reasoning_roles=roles)

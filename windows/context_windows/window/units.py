@@ -25,23 +25,23 @@ from context_windows.window.synthetic_items import (
 )
 
 
-class Bond(msgspec.Struct, eq=False):
+class UnitTotals(msgspec.Struct, eq=False):
     """The totals of a unit that may still grow, shared by its open calls and its reasoning. `into`
     is the bond that absorbed this one."""
 
     tokens: int
     count: int
     in_prefix: bool
-    into: "Bond | None" = None
+    into: "UnitTotals | None" = None
 
-    def root(self) -> "Bond":
+    def root(self) -> "UnitTotals":
         """The bond that now has the totals of the whole unit."""
-        bond = self
-        while bond.into is not None:
-            if bond.into.into is not None:
-                bond.into = bond.into.into
-            bond = bond.into
-        return bond
+        unit_totals = self
+        while unit_totals.into is not None:
+            if unit_totals.into.into is not None:
+                unit_totals.into = unit_totals.into.into
+            unit_totals = unit_totals.into
+        return unit_totals
 
 
 class OpenCall(msgspec.Struct, eq=False):
@@ -53,7 +53,7 @@ class OpenCall(msgspec.Struct, eq=False):
     """The position of the call's part in the item."""
     number: int
     """The position among all calls, in window order."""
-    bond: Bond
+    unit_totals: UnitTotals
     marker: MarkerItem | None = None
     """The item that replaces the result, once the call has stopped waiting."""
 
@@ -144,7 +144,7 @@ class Links(msgspec.Struct, eq=False):
     """Positions of calls and of their results or markers."""
     calls: int
     """The number of calls."""
-    loose: dict[str, tuple[Item, Bond]]
+    pending_reasoning: dict[str, tuple[Item, UnitTotals]]
     """By role, the reasoning that still waits for its message."""
     results: dict[str, PlacedResult]
     """By call id."""
@@ -186,7 +186,7 @@ def link(items: Sequence[Item]) -> Links:
     return links
 
 
-_NO_BOND = Bond(0, 0, False)
+_NO_UNIT_TOTALS = UnitTotals(0, 0, False)
 
 
 def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) -> None:
@@ -209,7 +209,7 @@ def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) ->
             if earlier is not None:
                 links.repeats.append(result)
         if opens_call(info):
-            opened = OpenCall(item, info.call_id, part, links.calls, _NO_BOND)
+            opened = OpenCall(item, info.call_id, part, links.calls, _NO_UNIT_TOTALS)
             links.open_calls.setdefault(info.call_id, []).append(opened)
             links.calls += 1
 
@@ -246,24 +246,26 @@ def _finish(
     for unit in links.units:
         if len(unit.positions) > 1:
             unit.positions.sort()
-    bonds: dict[int, Bond] = {}
+    totals_by_unit: dict[int, UnitTotals] = {}
     for calls in links.open_calls.values():
         for call in calls:
             unit = unit_of[positions[id(call.item)]]
-            call.bond = _bond(unit, bonds)
+            call.unit_totals = _unit_totals(unit, totals_by_unit)
             if call.marker is None:
                 unit.waiting = True
-    links.loose = {
-        role: (items[position], _bond(unit_of[position], bonds))
+    links.pending_reasoning = {
+        role: (items[position], _unit_totals(unit_of[position], totals_by_unit))
         for role, position in reasoning.items()
     }
 
 
-def _bond(unit: Unit, bonds: dict[int, Bond]) -> Bond:
-    bond = bonds.get(id(unit))
-    if bond is None:
-        bond = bonds[id(unit)] = Bond(unit.tokens, len(unit.positions), unit.in_prefix)
-    return bond
+def _unit_totals(unit: Unit, totals_by_unit: dict[int, UnitTotals]) -> UnitTotals:
+    unit_totals = totals_by_unit.get(id(unit))
+    if unit_totals is None:
+        unit_totals = totals_by_unit[id(unit)] = UnitTotals(
+            unit.tokens, len(unit.positions), unit.in_prefix
+        )
+    return unit_totals
 
 
 def is_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> bool:

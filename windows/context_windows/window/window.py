@@ -35,10 +35,10 @@ from context_windows.window.items import (
 )
 from context_windows.window.synthetic_items import MarkerItem, marker_item
 from context_windows.window.units import (
-    Bond,
     OpenCall,
     OpenCalls,
     PlacedResult,
+    UnitTotals,
     link,
     opens_call,
     take_call,
@@ -111,10 +111,12 @@ def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
     """The totals of the shortest end of `items` that leaves only closed items before it. This end
     includes all items from position `sealed_count` on."""
     links = link(items)
-    loose = {item for item, _ in links.loose.values()}
+    pending_reasoning = {item for item, _ in links.pending_reasoning.values()}
     start = sealed_count
     for unit in reversed(links.units):
-        may_grow = unit.waiting or any(items[position] in loose for position in unit.positions)
+        may_grow = unit.waiting or any(
+            items[position] in pending_reasoning for position in unit.positions
+        )
         if may_grow or unit.positions[-1] >= start:
             start = min(start, unit.positions[0])
     prefix = [unit for unit in links.units if unit.in_prefix and unit.positions[0] >= start]
@@ -160,7 +162,7 @@ class Window:
     """The number of open calls without a marker."""
     calls: int = 0
     """The number that the next call gets."""
-    loose: dict[str, tuple[Item, Bond]] = field(default_factory=dict)
+    pending_reasoning: dict[str, tuple[Item, UnitTotals]] = field(default_factory=dict)
     """By role, the reasoning that still waits for its message."""
     reasoning_roles: set[str] = field(default_factory=set)
     """The roles of present and former messages of reasoning alone."""
@@ -260,8 +262,8 @@ class Window:
             return
         if self.waiting and item.role not in SYSTEM_ROLES:
             self.end_waiting()
-        if self.loose and item.role in self.loose:
-            self._push_linked(item, [self.loose.pop(item.role)[1]])
+        if self.pending_reasoning and item.role in self.pending_reasoning:
+            self._push_linked(item, [self.pending_reasoning.pop(item.role)[1]])
             return
         self.recent.append(item)
         self.tokens += item.tokens
@@ -270,19 +272,19 @@ class Window:
             self.prefix_tokens += item.tokens
             self.prefix_count += 1
 
-    def _push_linked(self, item: Item, bonds: Iterable[Bond]) -> Bond:
-        """Add an item at the end and merge the units of `bonds` with it."""
+    def _push_linked(self, item: Item, linked_totals: Iterable[UnitTotals]) -> UnitTotals:
+        """Add an item at the end and merge the units of `linked_totals` with it."""
         self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body) + item.file_weight
-        mine = Bond(item.tokens, 1, item.in_prefix_itself)
+        mine = UnitTotals(item.tokens, 1, item.in_prefix_itself)
         if mine.in_prefix:
             self._add_to_prefix(mine)
-        for each in bonds:
+        for each in linked_totals:
             mine = self._bind(each.root(), mine)
         return mine
 
-    def _bind(self, left: Bond, right: Bond) -> Bond:
+    def _bind(self, left: UnitTotals, right: UnitTotals) -> UnitTotals:
         if left is right:
             return left
         if left.in_prefix != right.in_prefix:
@@ -293,9 +295,9 @@ class Window:
         right.into = left
         return left
 
-    def _add_to_prefix(self, bond: Bond) -> None:
-        self.prefix_tokens += bond.tokens
-        self.prefix_count += bond.count
+    def _add_to_prefix(self, unit_totals: UnitTotals) -> None:
+        self.prefix_tokens += unit_totals.tokens
+        self.prefix_count += unit_totals.count
 
     def _join_marker(self, item: MarkerItem) -> tuple[int, ...]:
         """Join a marker of a stored window to its waiting call. Drop it if there is none."""
@@ -303,7 +305,7 @@ class Window:
         if call is not None:
             call.marker = item
             self.waiting -= 1
-            self._push_linked(item, [call.bond])
+            self._push_linked(item, [call.unit_totals])
         return ()
 
     def _join_linked(self, item: Item) -> tuple[int, ...]:
@@ -323,8 +325,8 @@ class Window:
             gone, seqs = self._replace_results(item)
         late: list[tuple[int, OpenCall]] = []
         opened: list[OpenCall] = []
-        bonds: list[Bond] = []
-        own = Bond(0, 0, False)
+        linked_totals: list[UnitTotals] = []
+        own = UnitTotals(0, 0, False)
         for part, info in item.active_parts():
             if part in gone:
                 continue
@@ -342,7 +344,7 @@ class Window:
                 late.append((part, call))
                 gone.append(part)
             elif call is not None:
-                bonds.append(call.bond)
+                linked_totals.append(call.unit_totals)
                 self.waiting -= 1
             if opens_call(info):
                 opened.append(OpenCall(item, info.call_id, part, self.calls, own))
@@ -351,7 +353,7 @@ class Window:
                 self.waiting += 1
         rest = _without(item, gone)
         if rest is not None:
-            self._push_rest(rest, own, opened, bonds)
+            self._push_rest(rest, own, opened, linked_totals)
         if late:
             self._place_late_results(as_message(item), late)
         return (*seqs, *[call.item.seq for _, call in late])
@@ -420,16 +422,18 @@ class Window:
         self._note_change()
         return [*gone, *placed], seqs
 
-    def _push_rest(self, rest: Item, own: Bond, opened: list[OpenCall], bonds: list[Bond]) -> None:
+    def _push_rest(
+        self, rest: Item, own: UnitTotals, opened: list[OpenCall], linked_totals: list[UnitTotals]
+    ) -> None:
         for call in opened:
             call.item = rest
         if self.waiting and _ends_waiting(rest):
             self.end_waiting()
-        if rest.role in self.loose:
-            bonds.append(self.loose.pop(rest.role)[1])
-        bond = self._push_linked(rest, [own, *bonds])
+        if rest.role in self.pending_reasoning:
+            linked_totals.append(self.pending_reasoning.pop(rest.role)[1])
+        unit_totals = self._push_linked(rest, [own, *linked_totals])
         if rest.is_reasoning_alone():
-            self.loose[rest.role] = (rest, bond)
+            self.pending_reasoning[rest.role] = (rest, unit_totals)
             self.reasoning_roles.add(rest.role)
 
     def end_waiting(self) -> None:
@@ -444,7 +448,7 @@ class Window:
             # finds the same pairs.
             owner = by_id[call.call_id].pop()
             owner.marker = marker_item(owner.item.seq, owner.call_id)
-            self._push_linked(owner.marker, [owner.bond])
+            self._push_linked(owner.marker, [owner.unit_totals])
         self.waiting = 0
 
     def _place_late_results(self, item: MessageItem, late: list[tuple[int, OpenCall]]) -> None:
@@ -457,13 +461,13 @@ class Window:
             self.size_bytes += window_bytes([result]) - len(marker.body)
             more = result.tokens - marker.tokens
             self.tokens += more
-            bond = call.bond.root()
-            bond.tokens += more
-            if bond.in_prefix:
+            unit_totals = call.unit_totals.root()
+            unit_totals.tokens += more
+            if unit_totals.in_prefix:
                 self.prefix_tokens += more
             elif result.in_prefix_itself:
-                bond.in_prefix = True
-                self._add_to_prefix(bond)
+                unit_totals.in_prefix = True
+                self._add_to_prefix(unit_totals)
         self._note_change()
         # In its new place the result may complete the unit of earlier reasoning.
         self.is_stale = self.is_stale or item.role in self.reasoning_roles
@@ -488,7 +492,7 @@ class Window:
             counts = [item.tokens for item in items if item.in_prefix_itself]
             self.prefix_tokens += sum(counts)
             self.prefix_count += len(counts)
-            self.open_calls, self.loose, self.reasoning_roles = {}, {}, set()
+            self.open_calls, self.pending_reasoning, self.reasoning_roles = {}, {}, set()
             self.waiting = self.calls = 0
             return
         links = link(items)
@@ -498,7 +502,7 @@ class Window:
         self.open_calls = links.open_calls
         self.waiting = len(waiting_calls(links.open_calls))
         self.calls = links.calls
-        self.loose = links.loose
+        self.pending_reasoning = links.pending_reasoning
         self.reasoning_roles = {item.role for item in items if item.is_reasoning_alone()}
 
     def replace_items(self, items: Iterable[Item]) -> None:
@@ -516,10 +520,12 @@ class Window:
         """Remove whole units that are neither pinned prefix nor waiting. `gone` has the positions
         of their items, `tokens` their cost."""
         items = self.items
-        if self.open_calls or self.loose:
+        if self.open_calls or self.pending_reasoning:
             left = {id(items[position]) for position in gone}
-            self.loose = {
-                role: each for role, each in self.loose.items() if id(each[0]) not in left
+            self.pending_reasoning = {
+                role: each
+                for role, each in self.pending_reasoning.items()
+                if id(each[0]) not in left
             }
             kept = {
                 call_id: [call for call in calls if id(call.item) not in left]
@@ -579,7 +585,7 @@ class Window:
         """The totals of the longest beginning whose items are all closed and sealed. The result
         depends only on the items. Only items that were not closed at the last call are examined."""
         end, sealed = Totals(), self.sealed_count(open_seq)
-        if self.waiting or self.loose or sealed < self.count:
+        if self.waiting or self.pending_reasoning or sealed < self.count:
             end = open_end(self.items_from(self.closed_count), sealed - self.closed_count)
         self.closed_count = self.count - end.count
         return Totals(

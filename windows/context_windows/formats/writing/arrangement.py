@@ -121,7 +121,7 @@ def arrange(
                 if by == ASSISTANT:
                     calls.begin_turn()
                     if turns and turns[-1].speaker == ASSISTANT:
-                        turn.pieces = _loose_reasoning(turns[-1])
+                        turn.pieces = _pending_reasoning(turns[-1])
                 turns.append(turn)
             turn.pieces.append(piece)
             if kind == CALL:
@@ -257,12 +257,12 @@ def _begins_step(piece: Piece, turn: Turn) -> bool:
     return piece.after_step or (bool(turn.results) and piece.kind != CALL)
 
 
-def _loose_reasoning(last: Turn) -> list[Piece]:
+def _pending_reasoning(last: Turn) -> list[Piece]:
     """Take the reasoning at the very end of a turn, which was for what comes next."""
-    loose: list[Piece] = []
+    pending: list[Piece] = []
     while last.pieces and last.pieces[-1].kind == REASONING:
-        loose.insert(0, last.pieces.pop())
-    return loose
+        pending.insert(0, last.pieces.pop())
+    return pending
 
 
 def _finished(
@@ -274,8 +274,8 @@ def _finished(
     for turn in turns:
         for piece in turn.pieces:
             if piece.kind == REASONING:
-                for loose in reversed(_loose_reasoning(turn)):  # The answer was cut off there.
-                    omitted.add(loose, "reasoning_dropped", "reasoning that led to nothing")
+                for pending in reversed(_pending_reasoning(turn)):  # The answer was cut off there.
+                    omitted.add(pending, "reasoning_dropped", "reasoning that led to nothing")
                 _drop_reasoning_of_cuts(turn, omitted)
                 break
     turns = [turn for turn in turns if turn.pieces]
