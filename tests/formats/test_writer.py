@@ -12,7 +12,7 @@ import pytest
 
 from context_windows.formats import FORMATS, PARTS, ProviderWindow, begin, write_window
 from context_windows.formats.writing.cache_breakpoints import RECALLED
-from context_windows.formats.writing.intake import Intake
+from context_windows.formats.writing.media_filter import MediaFilter
 from context_windows.messages.parts import CALL, to_pieces
 from context_windows.messages.rewrites import Rewrite
 from formats.conversations import conversations
@@ -202,13 +202,13 @@ TARGETS = [
 @pytest.fixture
 def conversions(monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
     """How often each message was converted, by seq."""
-    counts, add = Counter[int](), Intake.add
+    counts, add = Counter[int](), MediaFilter.add
 
-    def counted(intake: Intake, message: Json) -> None:
+    def counted(media_filter: MediaFilter, message: Json) -> None:
         counts[message["seq"]] += 1
-        add(intake, message)
+        add(media_filter, message)
 
-    monkeypatch.setattr(Intake, "add", counted)
+    monkeypatch.setattr(MediaFilter, "add", counted)
     return counts
 
 

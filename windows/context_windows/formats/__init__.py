@@ -5,9 +5,9 @@
     client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
 
 `read` gives what the store keeps, and `write_window` what a provider accepts, in four steps:
-`intake` replaces what the model does not take, `messages.parts` reads the parts of all dialects
-into one shape, `arrangement` puts them into turns by the rules of `acceptance`, and `dialects`
-writes them. `begin` gives the same writer for a window that grows.
+`media_filter` replaces what the model does not take, `messages.parts` reads the parts of all
+dialects into one shape, `arrangement` puts them into turns by the rules of `acceptance`, and
+`dialects` writes them. `begin` gives the same writer for a window that grows.
 
 `reading/` and `writing/` have the two directions, `dialects/` the shapes of each SDK, and `rules/`
 what a model accepts. The files beside them have the types that all of these share.

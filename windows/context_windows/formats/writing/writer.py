@@ -48,7 +48,7 @@ from context_windows.formats.writing.cache_breakpoints import (
     first_unfinalized,
     with_breakpoints,
 )
-from context_windows.formats.writing.intake import Intake, Measure, Taken, as_model_reads
+from context_windows.formats.writing.media_filter import Measure, MediaFilter, Taken, as_model_reads
 from context_windows.formats.writing.preamble import (
     app_names,
     count_breakpoints,
@@ -234,19 +234,19 @@ class Writer(msgspec.Struct, frozen=True):
         target, boundary, omitted = self._target, copy(self._boundary), Omissions()
         messages = as_model_reads(messages, target, boundary, omitted)
         repairs = copy(self._repairs)
-        intake = Intake(target, self._taken, omitted, self._measure, repairs)
+        media_filter = MediaFilter(target, self._taken, omitted, self._measure, repairs)
         if self._instructions:
-            intake.add(self._instructions)
+            media_filter.add(self._instructions)
         for message in messages:
-            intake.add(message)
-        if intake.rewrites is not target.rewrites:
-            target = target._replace(rewrites=intake.rewrites)
-        arranged = arrange(intake.messages, target, boundary, omitted)
+            media_filter.add(message)
+        if media_filter.rewrites is not target.rewrites:
+            target = target._replace(rewrites=media_filter.rewrites)
+        arranged = arrange(media_filter.messages, target, boundary, omitted)
         # The field for instructions cannot have a mark.
         has_field = target.format == "openai-responses" and not self._breakpoints.provider
         field = take_instructions(arranged) if has_field else {}
         body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
-        writer = Writer(target, self._measure, boundary, self._room, repairs, intake.taken())
+        writer = Writer(target, self._measure, boundary, self._room, repairs, media_filter.taken())
         return _Run(replace(writer, _breakpoints=self._breakpoints), arranged, body, omitted)
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:

@@ -1,9 +1,10 @@
 """Gives a model only the files, arguments, citations and summaries of providers that it takes.
 
-    intake = Intake(target, None, omitted, measure, Repairs())
+    media_filter = MediaFilter(target, None, omitted, measure, Repairs())
     for message in messages:
-        intake.add(message)
-    arrange(intake.messages, target._replace(rewrites=intake.rewrites), boundary, omitted)
+        media_filter.add(message)
+    arrange(media_filter.messages, target._replace(rewrites=media_filter.rewrites), boundary,
+    omitted)
 
 This step works on stored parts, so it holds for every format, and for files in a message and in a
 tool's result alike. A note stands in place of a file, and `omitted` has each change. A message
@@ -75,7 +76,7 @@ class _Place(NamedTuple):
     """Where a part stands, or one item of its output."""
 
     number: int
-    """Of the message in `Intake.messages`."""
+    """Of the message in `MediaFilter.messages`."""
     piece: Piece
     output: list[Piece] | None = None
     """The items of the result, as they are sent by now."""
@@ -91,7 +92,7 @@ class Taken(NamedTuple):
     """When the first of their signed URLs expires."""
 
 
-class Intake:
+class MediaFilter:
     """The messages behind a seam so far, as the model takes them. `before` is None at the beginning
     of a window. `repairs` moves behind the messages."""
 
