@@ -47,7 +47,7 @@ class Turn(msgspec.Struct, gc=False):
     """Those of the calls, as they arrived."""
 
 
-class Arrangement(msgspec.Struct):
+class GroupedTurns(msgspec.Struct):
     """The turns behind a seam, for a dialect to write."""
 
     turns: list[Turn]

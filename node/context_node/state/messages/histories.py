@@ -13,8 +13,8 @@ from context_windows.formats.reading.registry import (
     shown_original,
 )
 from context_windows.formats.rules.acceptance import HISTORY, Target
-from context_windows.formats.turns import Arrangement, Boundary, Turn
-from context_windows.formats.writing.arrangement import arrange
+from context_windows.formats.turns import Boundary, GroupedTurns, Turn
+from context_windows.formats.writing.grouping import group_turns
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_windows.messages.shapes import FormatError, Message
 
@@ -46,11 +46,11 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
     names = Boundary().names  # Ids stay unique across the groups.
     for is_foreign, run in groupby(found, lambda each: each.message is None):
         if is_foreign:
-            arranged = arrange([each.origin for each in run], target, Boundary(), Omissions())
-            for turns in _by_message(arranged.turns):
+            grouped = group_turns([each.origin for each in run], target, Boundary(), Omissions())
+            for turns in _by_message(grouped.turns):
                 boundary = Boundary()
                 boundary.names = names
-                written += _derived(Arrangement(turns, boundary), format)
+                written += _derived(GroupedTurns(turns, boundary), format)
                 names = boundary.names
         else:
             written += run
@@ -79,11 +79,11 @@ def _said(turn: Turn) -> list[Piece]:
     return turn.pieces or turn.calls
 
 
-def _derived(arranged: Arrangement, format: str) -> Iterator[Traced]:
+def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
     """One group of turns in the format. Results have their own origins."""
-    speaker = _said(arranged.turns[0])[0].message
-    results = [result for turn in arranged.turns for result in turn.results]
-    body = find_dialect(format).build_body(arranged, HISTORY, Omissions())
+    speaker = _said(grouped.turns[0])[0].message
+    results = [result for turn in grouped.turns for result in turn.results]
+    body = find_dialect(format).build_body(grouped, HISTORY, Omissions())
     for message in body[LISTS.get(format, "messages")]:
         origin = speaker
         if format == "ai-sdk":  # A UI message has its results and its metadata inside.

@@ -17,8 +17,8 @@ from context_windows.formats.turns import (
     OPENING_TEXT,
     SYSTEM,
     USER,
-    Arrangement,
     Boundary,
+    GroupedTurns,
     left_out,
     request_fields,
 )
@@ -57,22 +57,22 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     return {"role": message["role"], "parts": message["parts"]}
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `validateUIMessages` and `convertToModelMessages`."""
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         turn.pieces = turn.pieces or turn.calls
     # A UI message holds several turns, and stands where its last one does.
-    ends = {id(piece.message): turn for turn in arranged.turns for piece in turn.pieces}
-    foreign = _foreign(arranged)
+    ends = {id(piece.message): turn for turn in grouped.turns for piece in turn.pieces}
+    foreign = _foreign(grouped)
     pieces = {
         id(piece.part): piece
-        for turn in arranged.turns
+        for turn in grouped.turns
         for piece in turn.pieces
         if id(piece.message) not in foreign
     }
     messages: list[dict[str, Any]] = []
     origins: list[Message] = []  # for each of the messages
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         derived: list[Piece] = []
         for piece in turn.pieces:
             message = piece.message
@@ -87,7 +87,7 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
         if derived:
             messages += _derived(derived, turn.speaker, omitted)
         origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
-    boundary = arranged.boundary
+    boundary = grouped.boundary
     _number_ids(messages, origins, boundary, omitted)
     if rules.system_messages == "before_answer":
         pairs = zip(origins, messages, strict=True)
@@ -123,11 +123,11 @@ def _has_call(parts: Iterable[Part]) -> bool:
     return any(part_kind(part) == CALL_AND_RESULT for part in parts)
 
 
-def _foreign(arranged: Arrangement) -> set[int]:
+def _foreign(grouped: GroupedTurns) -> set[int]:
     """The ids of the messages that need a new form: those that are no UI messages, and texts and
     reasoning that share a turn with one."""
     foreign: set[int] = set()
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         said = []
         for piece in turn.pieces:
             if _is_ui_message(piece.message):

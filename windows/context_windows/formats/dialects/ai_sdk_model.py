@@ -15,8 +15,8 @@ from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
-    Arrangement,
     CrossesBoundary,
+    GroupedTurns,
     Turn,
     has_foreign_media,
     left_out,
@@ -39,11 +39,11 @@ detect_style = anthropic.detect_style
 build_message = anthropic.build_message
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
-    boundary = arranged.boundary
+    boundary = grouped.boundary
     written: list[tuple[str, list[Piece], list[Part]]] = []
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
         while content and content[-1]["type"] == "reasoning":
             omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")

@@ -17,10 +17,10 @@ from context_windows.formats.turns import (
     CACHE_BREAKPOINTS_MAX,
     SYSTEM,
     USER,
-    Arrangement,
     Boundary,
     BreakpointBlock,
     CrossesBoundary,
+    GroupedTurns,
     Turn,
     count_controls,
     has_foreign_media,
@@ -93,16 +93,16 @@ class _Before(NamedTuple):
     """See `_half_runs`. `Boundary.names` has the ids of all runs."""
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
     none."""
-    boundary = arranged.boundary
+    boundary = grouped.boundary
     before = msgspec.convert(boundary.of_dialect or (), _Before)
     system: list[Part] = []
     systems: list[Message] = []
     written: list[tuple[str, list[Piece], list[Part]]] = []
-    halves, waiting = _half_runs(arranged.turns, before, boundary)
-    for turn in arranged.turns:
+    halves, waiting = _half_runs(grouped.turns, before, boundary)
+    for turn in grouped.turns:
         speaker = turn.speaker
         blocks = _blocks(turn.pieces, speaker, omitted, halves)
         if (
@@ -129,7 +129,7 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
     messages = [_message(*each, omitted) for each in written]
     if (systems or boundary.role == SYSTEM) and not rules.is_history:
         messages = system_before_user(messages, systems, boundary, omitted)
-    arranged.breakpoint_blocks += _breakpoint_blocks(system, written, omitted)
+    grouped.breakpoint_blocks += _breakpoint_blocks(system, written, omitted)
     is_apart = before.is_apart
     if written:
         boundary.role, pieces, _ = written[-1]

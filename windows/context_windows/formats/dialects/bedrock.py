@@ -23,9 +23,9 @@ from context_windows.formats.turns import (
     RECEIVED_TEXT,
     SYSTEM,
     USER,
-    Arrangement,
     BreakpointBlock,
     CrossesBoundary,
+    GroupedTurns,
     Turn,
     has_foreign_media,
     left_out,
@@ -249,10 +249,10 @@ def _file_block(media: Media, rest: Part) -> Part:
     return {"document": {**made, "name": media.name, **rest}}
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system": […], "messages": […]}`, for `converse` and `converse_stream`."""
-    writer = _Writer(arranged, rules, omitted)
-    for turn in arranged.turns:
+    writer = _Writer(grouped, rules, omitted)
+    for turn in grouped.turns:
         writer.write(turn)
     writer.move_boundary()
     return {"system": writer.system, "messages": writer.messages}
@@ -261,7 +261,7 @@ def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[
 class _Writer:
     """Writes turn after turn. In a request, user and assistant take turns."""
 
-    def __init__(self, arranged: Arrangement, rules: Rules, omitted: Omissions) -> None:
+    def __init__(self, grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> None:
         self.system: list[Part] = []
         self.messages: list[dict[str, Any]] = []
         self._rules = rules
@@ -272,8 +272,8 @@ class _Writer:
         """The last piece of the last message, if there is one."""
         self._names: Counter[str] = Counter()
         """Of the documents behind the seam."""
-        self._boundary = arranged.boundary
-        self._breakpoint_blocks = arranged.breakpoint_blocks
+        self._boundary = grouped.boundary
+        self._breakpoint_blocks = grouped.breakpoint_blocks
 
     def move_boundary(self) -> None:
         self._boundary.names = self._boundary.names.plus(self._names.elements())

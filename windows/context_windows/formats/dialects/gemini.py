@@ -19,8 +19,8 @@ from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
-    Arrangement,
     CrossesBoundary,
+    GroupedTurns,
     Turn,
     left_out,
     request_fields,
@@ -215,14 +215,14 @@ def _in_snake(value: Any) -> Any:
     }
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
     config). `system_instruction` is None if there is none."""
     system: list[Part] = []
-    boundary = arranged.boundary
+    boundary = grouped.boundary
     before = _outline(*boundary.of_dialect) if boundary.of_dialect else None
     contents = [before] if before else []
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         if turn.speaker == SYSTEM and rules.system_messages != "anywhere":
             if before:
                 raise CrossesBoundary

@@ -14,7 +14,7 @@ from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
-    Arrangement,
+    GroupedTurns,
     Turn,
     left_out,
     message_fields,
@@ -163,10 +163,10 @@ def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
     return made
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `messages_from_dict`."""
     messages: list[dict[str, Any]] = []
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         if turn.pieces and (data := _own_data(turn, omitted) or _data(turn, omitted)):
             messages.append({"type": data["type"], "data": data})
         results = [result for call in turn.calls for result in call.results]

@@ -20,7 +20,7 @@ from context_windows.formats.turns import (
     RESPONSE_FIELDS,
     SYSTEM,
     USER,
-    Arrangement,
+    GroupedTurns,
     Turn,
     left_out,
     request_fields,
@@ -252,10 +252,10 @@ _CALL_FIELDS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
 # Windows: what the provider takes.
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `chat.completions.create`."""
     messages: list[dict[str, Any]] = []
-    for turn in arranged.turns:
+    for turn in grouped.turns:
         if turn.speaker == ASSISTANT:
             messages += _assistant(turn, rules, omitted)
         else:

@@ -15,8 +15,8 @@ from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
-    Arrangement,
     Boundary,
+    GroupedTurns,
     Turn,
     has_foreign_media,
     left_out,
@@ -207,17 +207,17 @@ def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
     return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **payload}
 
 
-def build_body(arranged: Arrangement, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"input": […]}`, for `responses.create`."""
     items: list[dict[str, Any]] = []
-    answers = _Answers(arranged, omitted)
-    for turn in arranged.turns:
+    answers = _Answers(grouped, omitted)
+    for turn in grouped.turns:
         if turn.speaker == ASSISTANT:
             items += answers.write_items(turn)
         else:
             answers.end_response()
             items += _said(turn, omitted)
-    answers.move(arranged.boundary)
+    answers.move(grouped.boundary)
     return {"input": items}
 
 
@@ -295,13 +295,13 @@ class _Answers:
     it.
     """
 
-    def __init__(self, arranged: Arrangement, omitted: Omissions) -> None:
-        before = _Before(*arranged.boundary.of_dialect or ())
+    def __init__(self, grouped: GroupedTurns, omitted: Omissions) -> None:
+        before = _Before(*grouped.boundary.of_dialect or ())
         newest, last, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
         answers: list[int] = [last]
         others: set[int] = {0, newest}
-        for turn in arranged.turns:
+        for turn in grouped.turns:
             seqs = (piece.message["seq"] or 0 for piece in turn.pieces)
             (answers.extend if turn.speaker == ASSISTANT else others.update)(seqs)
             others.update(piece.message["seq"] or 0 for piece in turn.results)
@@ -313,7 +313,7 @@ class _Answers:
         }
         """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
         result takes its call and that call's reasoning away from the other calls."""
-        self._earlier_ids = arranged.boundary.names
+        self._earlier_ids = grouped.boundary.names
         self._ids: set[str] = set()
 
     def move(self, boundary: Boundary) -> None:

@@ -24,7 +24,7 @@ from context_windows.formats.originals import (
 )
 from context_windows.formats.rules.acceptance import Rules
 from context_windows.formats.turns import (
-    Arrangement,
+    GroupedTurns,
     counted_fields,
     message_fields,
     request_fields,
@@ -68,7 +68,7 @@ class Dialect(Protocol):
     def build_message(self, message: Message, style: str | None, /) -> dict[str, Any]: ...
 
     def build_body(
-        self, arranged: Arrangement, rules: Rules, omitted: Omissions, /
+        self, grouped: GroupedTurns, rules: Rules, omitted: Omissions, /
     ) -> dict[str, Any]: ...
 
 

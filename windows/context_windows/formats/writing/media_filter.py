@@ -3,7 +3,7 @@
     media_filter = MediaFilter(target, None, omitted, measure, Repairs())
     for message in messages:
         media_filter.add(message)
-    arrange(media_filter.messages, target._replace(rewrites=media_filter.rewrites), boundary,
+    group_turns(media_filter.messages, target._replace(rewrites=media_filter.rewrites), boundary,
     omitted)
 
 This step works on stored parts, so it holds for every format, and for files in a message and in a

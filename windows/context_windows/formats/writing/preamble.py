@@ -20,7 +20,7 @@ import msgspec
 
 from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.rules.acceptance import Rules, qualified_name, tool_name
-from context_windows.formats.turns import SYSTEM, Arrangement
+from context_windows.formats.turns import SYSTEM, GroupedTurns
 from context_windows.messages.parts import TEXT
 from context_windows.messages.shapes import FormatError, Message, object_or_empty
 
@@ -93,15 +93,15 @@ def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
     }
 
 
-def take_instructions(arranged: Arrangement) -> dict[str, str]:
+def take_instructions(grouped: GroupedTurns) -> dict[str, str]:
     """Take the instructions out of the turns, for a request with the field `instructions`. System
     text that the arrangement has joined to them goes with them."""
-    pieces = arranged.turns[0].pieces if arranged.turns else []
+    pieces = grouped.turns[0].pieces if grouped.turns else []
     if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
         return {}
-    del arranged.turns[0]
-    if not arranged.turns:
-        arranged.boundary.ends_with = ""
+    del grouped.turns[0]
+    if not grouped.turns:
+        grouped.boundary.ends_with = ""
     return {"instructions": "\n\n".join(piece.text for piece in pieces)}
 
 

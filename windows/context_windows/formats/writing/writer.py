@@ -31,23 +31,23 @@ from context_windows.formats.rules.repairs import Repairs, without_top_union
 from context_windows.formats.turns import (
     CACHE_BREAKPOINTS_MAX,
     SYSTEM,
-    Arrangement,
     Boundary,
     ChangesWindow,
     Counts,
     CrossesBoundary,
+    GroupedTurns,
     Room,
     find_boundaries,
     first_held,
     limit_breakpoints,
 )
-from context_windows.formats.writing.arrangement import arrange
 from context_windows.formats.writing.cache_breakpoints import (
     Breakpoints,
     breakpoint_provider,
     first_unfinalized,
     with_breakpoints,
 )
+from context_windows.formats.writing.grouping import group_turns
 from context_windows.formats.writing.media_filter import Measure, MediaFilter, Taken, as_model_reads
 from context_windows.formats.writing.preamble import (
     app_names,
@@ -119,7 +119,7 @@ class _Run(msgspec.Struct):
 
     writer: "Writer"
     """It stands behind them."""
-    arranged: Arrangement
+    grouped: GroupedTurns
     body: dict[str, Any]
     omitted: Omissions
 
@@ -218,7 +218,7 @@ class Writer(msgspec.Struct, frozen=True):
         for position in find_boundaries(messages, last):
             try:
                 run = self._run(messages[:position])
-                if run.arranged.boundary.is_firm and run.arranged.boundary.has_begun:
+                if run.grouped.boundary.is_firm and run.grouped.boundary.has_begun:
                     return self._step(position, run, run.writer._run(messages[position:]))
             except ChangesWindow:
                 break
@@ -241,22 +241,22 @@ class Writer(msgspec.Struct, frozen=True):
             media_filter.add(message)
         if media_filter.rewrites is not target.rewrites:
             target = target._replace(rewrites=media_filter.rewrites)
-        arranged = arrange(media_filter.messages, target, boundary, omitted)
+        grouped = group_turns(media_filter.messages, target, boundary, omitted)
         # The field for instructions cannot have a mark.
         has_field = target.format == "openai-responses" and not self._breakpoints.provider
-        field = take_instructions(arranged) if has_field else {}
-        body = field | DIALECTS[target.format].build_body(arranged, target.rules, omitted)
+        field = take_instructions(grouped) if has_field else {}
+        body = field | DIALECTS[target.format].build_body(grouped, target.rules, omitted)
         writer = Writer(target, self._measure, boundary, self._room, repairs, media_filter.taken())
-        return _Run(replace(writer, _breakpoints=self._breakpoints), arranged, body, omitted)
+        return _Run(replace(writer, _breakpoints=self._breakpoints), grouped, body, omitted)
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
         """The step that settles the `count` messages of `finalizing`. Raises `CrossesBoundary`."""
         room, breakpoint_blocks = (
             self._room,
-            finalizing.arranged.breakpoint_blocks if finalizing else (),
+            finalizing.grouped.breakpoint_blocks if finalizing else (),
         )
-        if breakpoint_blocks or end.arranged.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
-            room = limit_breakpoints(room, breakpoint_blocks, end.arranged.breakpoint_blocks)
+        if breakpoint_blocks or end.grouped.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
+            room = limit_breakpoints(room, breakpoint_blocks, end.grouped.breakpoint_blocks)
         breakpoints = (
             self._add_breakpoints(finalizing, end)
             if self._breakpoints.provider
@@ -275,9 +275,9 @@ class Writer(msgspec.Struct, frozen=True):
         rest, unplaced = writer._written(end)
         if unplaced:
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
-        waits_for = [call.call_id for call in end.arranged.waiting]
-        calls = [_for_app(call, self._target) for call in end.arranged.waiting]
-        ends_with = end.arranged.boundary.ends_with
+        waits_for = [call.call_id for call in end.grouped.waiting]
+        calls = [_for_app(call, self._target) for call in end.grouped.waiting]
+        ends_with = end.grouped.boundary.ends_with
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:

@@ -1,7 +1,7 @@
 """The order that providers ask for.
 
-`arrange` is the second of the three steps from stored messages to a provider's request. It holds
-for every format; what differs between them comes as `Rules`. Invariant: messages appended
+`group_turns` is the second of the three steps from stored messages to a provider's request. It
+holds for every format; what differs between them comes as `Rules`. Invariant: messages appended
 behind what a model has answered change nothing before that answer, unless they bring an older call
 its result.
 """
@@ -24,9 +24,9 @@ from context_windows.formats.turns import (
     OPENING_TEXT,
     SYSTEM,
     USER,
-    Arrangement,
     Boundary,
     CrossesBoundary,
+    GroupedTurns,
     LastTurn,
     Turn,
     unknown_fields,
@@ -63,9 +63,9 @@ from context_windows.messages.shapes import (
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
 
 
-def arrange(
+def group_turns(
     messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
-) -> Arrangement:
+) -> GroupedTurns:
     """Put the messages behind a seam into turns, each result to its call, and system text where it
     may stand. Moves the seam. Raises `CrossesBoundary`."""
     turns: list[Turn] = []
@@ -267,10 +267,10 @@ def _pending_reasoning(last: Turn) -> list[Piece]:
 
 def _finished(
     turns: list[Turn], target: Target, boundary: Boundary, omitted: Omissions
-) -> Arrangement:
+) -> GroupedTurns:
     rules = target.rules
     if rules.is_history:
-        return Arrangement([turn for turn in turns if turn.pieces or turn.calls], boundary)
+        return GroupedTurns([turn for turn in turns if turn.pieces or turn.calls], boundary)
     for turn in turns:
         for piece in turn.pieces:
             if piece.kind == REASONING:
@@ -312,7 +312,7 @@ def _finished(
     if rules.chat_template or not rules.tools:
         turns = for_template(turns, rules, boundary, omitted)
     boundary.ends_with = _ends_with(turns, boundary.ends_with)
-    return Arrangement(turns, boundary, waiting)
+    return GroupedTurns(turns, boundary, waiting)
 
 
 def _trim_answer(last: Piece, target: Target, boundary: Boundary, omitted: Omissions) -> None:
