@@ -11,7 +11,7 @@ from context_windows.errors import InvalidInputError
 from context_windows.formats.dialects.openai import arguments_value, foreign_fields
 from context_windows.formats.dialects.responses import parse_message
 from context_windows.formats.reading.message_fields import format_fields
-from context_windows.formats.rules.acceptance import qualified_name
+from context_windows.formats.rules.request_rules import qualified_name
 from context_windows.messages.envelopes import PREFIX, Envelope
 
 __all__ = [

@@ -6,7 +6,7 @@
 
 `read` gives what the store keeps, and `write_window` what a provider accepts, in four steps:
 `media_filter` replaces what the model does not take, `messages.parts` reads the parts of all
-dialects into one shape, `grouping` puts them into turns by the rules of `acceptance`, and
+dialects into one shape, `grouping` puts them into turns by the rules of `request_rules`, and
 `dialects` writes them. `begin` gives the same writer for a window that grows.
 
 `reading/` and `writing/` have the two directions, `dialects/` the shapes of each SDK, and `rules/`

@@ -12,7 +12,7 @@ from context_windows.formats.reading.registry import (
     find_dialect,
     shown_original,
 )
-from context_windows.formats.rules.acceptance import HISTORY, Target
+from context_windows.formats.rules.request_rules import HISTORY, Target
 from context_windows.formats.turns import Boundary, GroupedTurns, Turn
 from context_windows.formats.writing.grouping import group_turns
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces

@@ -11,7 +11,7 @@ from typing import Any
 
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,

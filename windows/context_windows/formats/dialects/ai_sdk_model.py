@@ -10,7 +10,7 @@ from context_windows.formats.dialects import anthropic
 from context_windows.formats.dialects.ai_sdk import provider_metadata
 from context_windows.formats.dialects.anthropic import input_object, system_before_user
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_windows.formats.omissions import AS_USER, Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     CACHE_BREAKPOINTS_MAX,

@@ -16,7 +16,7 @@ from typing import Any
 
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     CACHE_BREAKPOINTS_MAX,

@@ -14,7 +14,7 @@ import msgspec
 
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

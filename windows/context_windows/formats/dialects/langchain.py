@@ -9,7 +9,7 @@ from typing import Any
 from context_windows.formats.dialects.anthropic import thinking_block
 from context_windows.formats.dialects.responses import reasoning_item
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from context_windows.formats.dialects.gemini import SKIPPED_SIGNATURE
 from context_windows.formats.omissions import SIGNATURE_LOST, Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     RESPONSE_FIELDS,

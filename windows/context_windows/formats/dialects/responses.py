@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from context_windows.formats.dialects.openai import arguments_style, arguments_text, arguments_value
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,

@@ -22,7 +22,7 @@ from context_windows.formats.originals import (
     rebuild_original,
     with_source_metadata,
 )
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     GroupedTurns,
     counted_fields,

@@ -23,7 +23,7 @@ from urllib.parse import parse_qsl
 from msgspec import DecodeError, json
 
 from context_windows.formats.omissions import Reason
-from context_windows.formats.rules.acceptance import Target
+from context_windows.formats.rules.request_rules import Target
 from context_windows.formats.turns import ASSISTANT
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (

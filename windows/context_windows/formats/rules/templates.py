@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.acceptance import Rules
+from context_windows.formats.rules.request_rules import Rules
 from context_windows.formats.turns import (
     ASSISTANT,
     RECEIVED_TEXT,

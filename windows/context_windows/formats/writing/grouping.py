@@ -11,7 +11,7 @@ from typing import Any
 
 from context_windows.formats.omissions import AS_USER, Omissions
 from context_windows.formats.reading.registry import sent_original
-from context_windows.formats.rules.acceptance import (
+from context_windows.formats.rules.request_rules import (
     Rules,
     Target,
     qualified_name,

@@ -23,9 +23,9 @@ import msgspec
 
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions, Reason
-from context_windows.formats.rules.acceptance import Target
 from context_windows.formats.rules.media_rules import UNLOADABLE, Load, MediaRules, expiry_s, unix_s
 from context_windows.formats.rules.repairs import Repairs
+from context_windows.formats.rules.request_rules import Target
 from context_windows.formats.turns import Boundary, ChangesWindow, Counts, left_out
 from context_windows.messages.file_stubs import base64_chars
 from context_windows.messages.media import (

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from context_windows.formats.omissions import Omissions, Reason
-from context_windows.formats.rules.acceptance import Rules, qualified_name, tool_name
+from context_windows.formats.rules.request_rules import Rules, qualified_name, tool_name
 from context_windows.formats.turns import SYSTEM, GroupedTurns
 from context_windows.messages.parts import TEXT
 from context_windows.messages.shapes import FormatError, Message, object_or_empty

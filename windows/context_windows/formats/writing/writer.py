@@ -26,8 +26,8 @@ from msgspec.structs import replace
 from context_windows.formats.dialects import anthropic
 from context_windows.formats.omissions import Entry, Omissions, Reason
 from context_windows.formats.reading.registry import DIALECTS, LISTS, PARTS, find_dialect
-from context_windows.formats.rules.acceptance import HISTORY, Target, find_rules
 from context_windows.formats.rules.repairs import Repairs, without_top_union
+from context_windows.formats.rules.request_rules import HISTORY, Target, find_rules
 from context_windows.formats.turns import (
     CACHE_BREAKPOINTS_MAX,
     SYSTEM,
