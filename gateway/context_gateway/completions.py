@@ -19,7 +19,7 @@ from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import check_files, is_cut
 from context_gateway.fitting import budget_within, recorded_settings
-from context_gateway.limits import Caller, Room
+from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.answers import Answer
 from context_gateway.protocol.bills import UsageFilter, bill_for, estimated_tokens
 from context_gateway.protocol.chat_requests import CEILINGS, ChatRequest, chat_names
@@ -49,7 +49,7 @@ class Completion:
         self._caller = Caller(api_key, request.model, chat, request.fields["messages"])
         self._adds_usage = request.lacks_usage and not services.upstream.is_llama_server
         self._named: Json | None = None
-        self._room = Room()
+        self._limits = ModelLimits()
         self._tokens = self._left_out_tokens = 0
         """All three are those of the last prompt."""
 
@@ -92,9 +92,9 @@ class Completion:
         call = partial(services.upstream.relay, self._caller.api_key, self._headers)
         if services.settings.truncation == "disabled":
             return call(self._as_prompt({}))
-        prompt = await self._prompt(room := await services.limits.room(self._caller))
+        prompt = await self._prompt(limits := await services.limit_tracker.limits(self._caller))
         services.metrics.window_seconds.observe(time.monotonic() - started_s)
-        return services.limits.answer(self._caller, room, prompt, self._prompt, call)
+        return services.limit_tracker.answer(self._caller, limits, prompt, self._prompt, call)
 
     def _as_prompt(self, changes: Json, tokens: int = 0, images: int = 0) -> Prompt:
         """The caller's request with some other fields."""
@@ -105,13 +105,13 @@ class Completion:
         self._tokens = tokens or estimated_tokens(prompt.size_bytes)
         return prompt
 
-    async def _prompt(self, room: Room) -> Prompt:
-        request, fitter, self._room = self._request, self._services.fitter, room
+    async def _prompt(self, limits: ModelLimits) -> Prompt:
+        request, fitter, self._limits = self._request, self._services.fitter, limits
         tokens_max = self._services.settings.context_tokens
         try:
-            window = await self._window(budget_within(room, self._named))
-            if self._lacks_question(window) and room.utmost:
-                window = await self._window(room.utmost)
+            window = await self._window(budget_within(limits, self._named))
+            if self._lacks_question(window) and limits.utmost:
+                window = await self._window(limits.utmost)
         except ApiError as error:
             if isinstance(error, Overflow) and tokens_max:
                 raise
@@ -119,13 +119,13 @@ class Completion:
             self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
             return self._as_prompt({})
         if self._lacks_question(window):
-            raise Overflow("Shorten the last message.", room.limit)
+            raise Overflow("Shorten the last message.", limits.limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if tokens_max and window.used_tokens > tokens_max:
-            raise Overflow("Shorten the system prompt or the tools.", room.limit)
-        messages, images = await fitter.within(room, window.messages, request.model)
+            raise Overflow("Shorten the system prompt or the tools.", limits.limit)
+        messages, images = await fitter.within(limits, window.messages, request.model)
         ceilings = {
-            name: room.ceiling(wanted, window.used_tokens)
+            name: limits.ceiling(wanted, window.used_tokens)
             for name in CEILINGS
             if type(wanted := request.fields.get(name)) is int
         }
@@ -155,7 +155,7 @@ class Completion:
         if self._tenant is not None and answer.finish_reason is None:
             services.recorder.report(self._tenant, bill)
         elif self._tenant is not None:
-            settings = recorded_settings(request.model, self._room, self._named)
+            settings = recorded_settings(request.model, self._limits, self._named)
             chat = Chat(request.messages, [answer.message()], "openai", bill, self._names, settings)
             services.recorder.record(self._tenant, chat)
 

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 from context_gateway.admission import in_thread
 from context_gateway.chains.tenants import CHECK_S, Tenant
 from context_gateway.checks import check_files
-from context_gateway.limits import Room
+from context_gateway.limits import ModelLimits
 from context_gateway.protocol.errors import Json, Overflow, invalid
 from context_gateway.settings import Settings
 from context_windows import (
@@ -76,11 +76,13 @@ class Fitter:
         settings["policy"] = chosen_policy(named)
         return await self._fit(history, settings)
 
-    async def within(self, room: Room, messages: list[Json], model: str) -> tuple[list[Json], int]:
+    async def within(
+        self, limits: ModelLimits, messages: list[Json], model: str
+    ) -> tuple[list[Json], int]:
         """The messages of a window with no more images than the room takes, and the number of
         their images."""
-        if room.images_max is not None and _count_images(messages) > room.images_max:
-            settings = {"model": model, "images_max": room.images_max}
+        if limits.images_max is not None and _count_images(messages) > limits.images_max:
+            settings = {"model": model, "images_max": limits.images_max}
             check_files(window := await self._fit(messages, settings))
             messages = window.messages
         return messages, _count_images(messages)
@@ -121,15 +123,15 @@ def chosen_policy(named: Json | None) -> Json:
     return {"strategy": strategy, "config": config}
 
 
-def budget_within(room: Room, named: Json | None) -> int | None:
+def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
     """The room's budget, or the policy's if that is smaller."""
-    return min(filter(None, (room.budget, named and named.get("token_budget"))), default=None)
+    return min(filter(None, (limits.budget, named and named.get("token_budget"))), default=None)
 
 
-def recorded_settings(model: str, room: Room, named: Json | None) -> Json:
+def recorded_settings(model: str, limits: ModelLimits, named: Json | None) -> Json:
     """For the context of a recorded chat, so that the console shows about the model's window."""
     return {
-        "token_budget": min(budget_within(room, named) or BUDGET_MAX, BUDGET_MAX),
+        "token_budget": min(budget_within(limits, named) or BUDGET_MAX, BUDGET_MAX),
         "policy": chosen_policy(named),
         **({"model": model} if model else {}),
         **({"retention": named["retention"]} if named and "retention" in named else {}),

@@ -1,7 +1,7 @@
 """Knows how much a model takes, and learns it from refusals.
 
-    room = await limits.room(caller)
-    async for piece in limits.answer(caller, room, await build(room), build, call):
+    limits = await limit_tracker.limits(caller)
+    async for piece in limit_tracker.answer(caller, limits, await build(limits), build, call):
         ...
 
 Without a known limit, the model gets everything until its server refuses. After any 400 or 413 it
@@ -36,7 +36,8 @@ the server has not said what fits."""
 BLIND_TOKENS_MIN = 1_000
 """A smaller window was refused for another reason than its size, unless the server says so."""
 EXCESS_MAX = 2.0
-"""The largest `Room.excess` that is learned. One odd text must not shrink a whole chat more."""
+"""The largest `ModelLimits.excess` that is learned. One odd text must not shrink a whole chat
+more."""
 TRIES_MAX = 6
 """Calls for one request, as long as the server says that the prompt is too long."""
 LEARNED_S, LEARNED_MAX = 3600.0, 10_000
@@ -63,7 +64,7 @@ class Caller(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class ModelLimits:
     """What a request to one model may have."""
 
     limit: int | None = None
@@ -95,17 +96,17 @@ class Room:
         least = max(1, min(_answer_room(self.limit), self.limit - counted))
         return min(wanted, max(least, self.limit - counted * 5 // 4))
 
-    def after(self, error: ApiError, refused: Prompt, limit: int | None) -> "Room | None":
+    def after(self, error: ApiError, refused: Prompt, limit: int | None) -> "ModelLimits | None":
         """The room for a second try; None if less would not help. `limit` is the newest one."""
         if isinstance(error, Overflow):
-            room = replace(self, limit=limit)
+            limits = replace(self, limit=limit)
             if limit and error.prompt_tokens and refused.tokens:
                 excess = error.prompt_tokens / refused.tokens / RETRY_SHARE
-                return replace(room, excess=max(self.excess, excess))
+                return replace(limits, excess=max(self.excess, excess))
             # Either the window or the ceiling is clearly too large for the limit that is new.
-            budget = room.budget if limit != self.limit else None
+            budget = limits.budget if limit != self.limit else None
             if budget and not budget / 2 < refused.tokens <= budget:
-                return room
+                return limits
         elif error.reply is None or error.reply.status not in (400, 413):
             return None
         elif "stream_options" in error.message:
@@ -119,13 +120,13 @@ class Room:
 
 
 class _Learned(NamedTuple):
-    room: Room
+    limits: ModelLimits
     listed_limit: int | None
     """What the server listed at the time. If that changes, the room no longer holds."""
     until_s: float
 
 
-class Limits:
+class LimitTracker:
     """The rooms of all models of one server. `tokens_max` is the operator's limit for them."""
 
     def __init__(self, upstream: Upstream, tokens_max: int | None) -> None:
@@ -134,24 +135,24 @@ class Limits:
         self._learned: dict[bytes, _Learned] = {}
         """By the digest of the refused request, the oldest first."""
 
-    async def room(self, caller: Caller) -> Room:
+    async def limits(self, caller: Caller) -> ModelLimits:
         """What is known now about the model, in this caller's chat."""
         listed, now_s = await self._listed_limit(caller), time.monotonic()
         while self._learned and self._learned[oldest := next(iter(self._learned))].until_s < now_s:
             del self._learned[oldest]
         digests = await caller.digests() if self._learned else []
         learned = next(filter(None, map(self._learned.get, reversed(digests))), None)
-        return learned.room if learned and learned.listed_limit == listed else Room(listed)
+        return learned.limits if learned and learned.listed_limit == listed else ModelLimits(listed)
 
     async def answer(
         self,
         caller: Caller,
-        room: Room,
+        limits: ModelLimits,
         prompt: Prompt,
-        rebuild: Callable[[Room], Awaitable[Prompt]],
+        rebuild: Callable[[ModelLimits], Awaitable[Prompt]],
         call: Callable[[Prompt], AsyncGenerator[Piece, None]],
     ) -> AsyncGenerator[Piece, None]:
-        """What `call` yields for a prompt that was made for `room`, or else for a smaller one.
+        """What `call` yields for a prompt that was made for `limits`, or else for a smaller one.
         If that does not help either, raises the first refusal."""
         refusals: list[ApiError] = []
         while True:
@@ -163,20 +164,22 @@ class Limits:
                     refusals.append(error)
                 else:
                     if refusals:
-                        await self._learn(caller, room)
+                        await self._learn(caller, limits)
                     if first is not None:
                         yield first
                     async for piece in answer:
                         yield piece
                     return
-            room = self._smaller_room(room, prompt, refusals)
-            prompt = await _smaller_prompt(room, prompt, rebuild, refusals[0])
+            limits = self._smaller_limits(limits, prompt, refusals)
+            prompt = await _smaller_prompt(limits, prompt, rebuild, refusals[0])
 
-    def _smaller_room(self, room: Room, refused: Prompt, refusals: list[ApiError]) -> Room:
+    def _smaller_limits(
+        self, limits: ModelLimits, refused: Prompt, refusals: list[ApiError]
+    ) -> ModelLimits:
         """The room for the next try. Raises the caller's error if there is none."""
         first, last = refusals[0], refusals[-1]
         named = last.limit if isinstance(last, Overflow) else None
-        smaller = room.after(last, refused, self._capped(named or room.limit))
+        smaller = limits.after(last, refused, self._capped(named or limits.limit))
         if smaller is None or not (last is first or isinstance(last, Overflow)):
             raise last if last.status >= 500 else first
         if len(refusals) == TRIES_MAX:
@@ -189,28 +192,31 @@ class Limits:
     def _capped(self, limit: int | None) -> int | None:
         return min(filter(None, (limit, self._tokens_max)), default=None)
 
-    async def _learn(self, caller: Caller, room: Room) -> None:
-        room = replace(room, excess=min(room.excess, EXCESS_MAX))
+    async def _learn(self, caller: Caller, limits: ModelLimits) -> None:
+        limits = replace(limits, excess=min(limits.excess, EXCESS_MAX))
         listed, digest = await self._listed_limit(caller), (await caller.digests())[-1]
         self._learned.pop(digest, None)
-        self._learned[digest] = _Learned(room, listed, time.monotonic() + LEARNED_S)
+        self._learned[digest] = _Learned(limits, listed, time.monotonic() + LEARNED_S)
         if len(self._learned) > LEARNED_MAX:
             del self._learned[next(iter(self._learned))]
-        images = "" if room.images_max is None else f" and {room.images_max} images"
+        images = "" if limits.images_max is None else f" and {limits.images_max} images"
         logger.warning(
             "The server has refused a request for %r. For an hour, the windows of that chat have at"
             " most %s tokens%s. The model's limit is taken to be %s.",
-            *(caller.model, room.budget or "any number of", images, room.limit or "unknown"),
+            *(caller.model, limits.budget or "any number of", images, limits.limit or "unknown"),
         )
 
 
 async def _smaller_prompt(
-    room: Room, refused: Prompt, rebuild: Callable[[Room], Awaitable[Prompt]], refusal: ApiError
+    limits: ModelLimits,
+    refused: Prompt,
+    rebuild: Callable[[ModelLimits], Awaitable[Prompt]],
+    refusal: ApiError,
 ) -> Prompt:
     """Raises `refusal` if this room allows no prompt, or only the refused one."""
     hold(used_bytes())  # The memory for the first window was freed when that was sent.
     try:
-        prompt = await rebuild(room)
+        prompt = await rebuild(limits)
     except ApiError as error:
         raise error if error.status >= 500 else refusal from None
     if prompt.checksum == refused.checksum:

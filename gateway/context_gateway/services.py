@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from context_gateway.chains.recorder import Recorder
 from context_gateway.chains.tenants import Tenants
 from context_gateway.fitting import Fitter
-from context_gateway.limits import Limits
+from context_gateway.limits import LimitTracker
 from context_gateway.metrics import Metrics
 from context_gateway.protocol.ids import Hasher
 from context_gateway.settings import Settings
@@ -23,7 +23,7 @@ class Services:
     store_check: StoreCheck | None
     """Both are None without a store."""
     upstream: Upstream
-    limits: Limits
+    limit_tracker: LimitTracker
     fitter: Fitter
     recorder: Recorder
     metrics: Metrics
@@ -44,8 +44,10 @@ async def running_services(settings: Settings) -> AsyncIterator[Services]:
         stack.push_async_callback(upstream.close)
         await upstream.check()
         stack.push_async_callback(_end, asyncio.create_task(upstream.keep_checking()))
-        limits = Limits(upstream, settings.context_tokens)
-        yield Services(settings, tenants, store_check, upstream, limits, fitter, recorder, metrics)
+        limit_tracker = LimitTracker(upstream, settings.context_tokens)
+        yield Services(
+            settings, tenants, store_check, upstream, limit_tracker, fitter, recorder, metrics
+        )
 
 
 async def _end(task: asyncio.Task[None]) -> None:

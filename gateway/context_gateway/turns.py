@@ -26,7 +26,7 @@ from context_gateway.chains.retries import Attempt
 from context_gateway.chains.tenants import Tenant
 from context_gateway.checks import AnyWindow, check_window
 from context_gateway.fitting import BUDGET_MAX, ITEMS_MAX, budget_within, recorded_settings
-from context_gateway.limits import Caller, Room
+from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.bills import Bill, bill_for
 from context_gateway.protocol.errors import ApiError, Json, Overflow, not_found
 from context_gateway.protocol.ids import Group, new_chain, random_text
@@ -69,7 +69,7 @@ class Turn:
         self._request, self._names = request, names
         self._caller = Caller(api_key, request.model, [names, request.settings()], request.items)
         self._attempt = attempt if request.is_stored else Attempt()
-        self._room = Room()
+        self._limits = ModelLimits()
         self._named: Json | None = None
         """The `named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
@@ -144,11 +144,11 @@ class Turn:
             self._caller = self._caller._replace(chat=own_id, history=())
         if model_profile(self._settings.model_family or self._request.model).rules.tools:
             self._tools = [tool.definition for tool in self._request.tools.values()] or None
-        self._room = await self._services.limits.room(self._caller)
+        self._limits = await self._services.limit_tracker.limits(self._caller)
         self._named = await self._services.fitter.named_policy(self._tenant)
 
-    def _budget(self, room: Room) -> int:
-        budget = budget_within(room, self._named) if self._request.truncation == "auto" else None
+    def _budget(self, limits: ModelLimits) -> int:
+        budget = budget_within(limits, self._named) if self._request.truncation == "auto" else None
         return min(budget or BUDGET_MAX, BUDGET_MAX)
 
     def _window_settings(self) -> Json:
@@ -158,7 +158,9 @@ class Turn:
             "model": request.model,
             "instructions": request.body.instructions or None,
             "tools": self._tools,
-            "budget": self._budget(replace(self._room, excess=1)),  # The store corrects its counts.
+            "budget": self._budget(
+                replace(self._limits, excess=1)
+            ),  # The store corrects its counts.
         }
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
@@ -187,7 +189,7 @@ class Turn:
         assert opened.window is not None
         if self._request.truncation == "disabled" and await chain.has_lost(opened.window):
             advice = 'This chat has outgrown it before. Use truncation "auto".'
-            raise Overflow(advice, self._room.limit)
+            raise Overflow(advice, self._limits.limit)
         return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow[Json]:
@@ -204,7 +206,7 @@ class Turn:
             hold(used_bytes())  # For the copies that fitting makes.
         own = {"instructions": request.body.instructions, "tools": self._tools}
         given: Json = {name: value for name, value in own.items() if value}
-        given |= {"model": request.model, "budget": self._budget(self._room)}
+        given |= {"model": request.model, "budget": self._budget(self._limits)}
         window = await self._services.fitter.fit(items, self._named, **given)
         self._left_out_tokens = window.left_out_tokens
         return window
@@ -214,7 +216,9 @@ class Turn:
         if self._request.truncation == "disabled":
             return call(prompt)
         smaller = partial(self._smaller_prompt, place)
-        return self._services.limits.answer(self._caller, self._room, prompt, smaller, call)
+        return self._services.limit_tracker.answer(
+            self._caller, self._limits, prompt, smaller, call
+        )
 
     async def _first_prompt(self, place: Place) -> Prompt:
         if self._stored is None or (window := self._stored[1].window) is None:
@@ -223,23 +227,23 @@ class Turn:
         return await self._prompt(window)
 
     async def _prompt(self, window: AnyWindow) -> Prompt:
-        request, room = self._request, self._room
-        check_window(request, window, room.limit)
+        request, limits = self._request, self._limits
+        check_window(request, window, limits.limit)
         # The operator sets a limit for a server that would cut the input in silence.
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
-            raise Overflow('Send less, or use truncation "auto".', room.limit)
+            raise Overflow('Send less, or use truncation "auto".', limits.limit)
         within = self._services.fitter.within
-        messages, images = await within(room, window.messages, request.model)
+        messages, images = await within(limits, window.messages, request.model)
         arguments = {**window.request, "messages": messages}
         body = {**request.options(has_tools="tools" in arguments), **arguments}
         if (wanted := request.body.max_output_tokens) is not None:
-            body["max_tokens"] = room.ceiling(wanted, window.used_tokens)
+            body["max_tokens"] = limits.ceiling(wanted, window.used_tokens)
         body |= {"stream": True, "stream_options": {"include_usage": True}}
         self._tokens = window.used_tokens
         return Prompt(body, window.used_tokens, images)
 
-    async def _smaller_prompt(self, place: Place, room: Room) -> Prompt:
-        growth, self._room = room.excess / self._room.excess, room
+    async def _smaller_prompt(self, place: Place, limits: ModelLimits) -> Prompt:
+        growth, self._limits = limits.excess / self._limits.excess, limits
         if self._stored is None or place.view is not None:
             return await self._prompt(await self._fitted(place))
         (chain, opened), settings = self._stored, self._window_settings()
@@ -248,14 +252,14 @@ class Turn:
             window = await read(None)
             if growth > 1:
                 # The store takes the median of three reports.
-                counted = {"input_tokens": int(window.used_tokens * room.excess)}
+                counted = {"input_tokens": int(window.used_tokens * limits.excess)}
                 for _ in range(2):
                     await chain.context.report_usage(counted, window)
                 window = await read(None)
-            if window.used_tokens > (budget := self._budget(room)):
+            if window.used_tokens > (budget := self._budget(limits)):
                 window = await read(budget)
         except InvalidRequest:  # The caller then gets the server's own refusal.
-            raise Overflow("Shorten the instructions or the tools.", room.limit) from None
+            raise Overflow("Shorten the instructions or the tools.", limits.limit) from None
         self._stored = chain, replace(opened, window=window).without_text()
         return await self._prompt(window)
 
@@ -325,7 +329,7 @@ class Turn:
             self._report(bill)
         else:
             answer = [*map(without_logprobs, output.items)]
-            settings = recorded_settings(request.model, self._room, self._named)
+            settings = recorded_settings(request.model, self._limits, self._named)
             asked, answer = envelopes_first(request.items), envelopes_first(answer)
             chat = Chat(asked, answer, FORMAT, bill, self._names, settings)
             self._services.recorder.record(self._tenant, chat)
