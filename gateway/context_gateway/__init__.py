@@ -9,6 +9,7 @@ the store through the Python client, with the caller's key. docs/design/formats.
 - `protocol` reads requests and writes events, without I/O.
 - `chains` finds and stores the messages of a response, and records the chats of other apps.
 - `upstream` calls the model, `limits` knows what it takes, and `fitting` makes windows for that.
-- `completions` and `turns` join these for one request of Chat Completions or of Responses.
+- `completions` and `response_handler` join these for one request of Chat Completions or of
+  Responses.
 - `routes` serves both, within the memory that `admission` grants.
 """

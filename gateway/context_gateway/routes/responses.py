@@ -19,6 +19,7 @@ from context_gateway.protocol.errors import Json, Overflow, not_found, unsupport
 from context_gateway.protocol.ids import Group, group_of
 from context_gateway.protocol.items import COMPACTION
 from context_gateway.protocol.requests import Request, parse_request
+from context_gateway.response_handler import ResponseHandler
 from context_gateway.routes.calls import (
     SERVICES,
     TENANT,
@@ -32,7 +33,6 @@ from context_gateway.routes.calls import (
     respond,
     write,
 )
-from context_gateway.turns import Turn
 
 routes = web.RouteTableDef()
 
@@ -47,17 +47,17 @@ STREAM_HEADERS = {
 async def create(request: web.Request) -> web.StreamResponse:
     async with answering(request):
         asked = await _parse(request)
-        turn = _turn(request, asked)
-        async with aclosing(turn.events()) as batches:
+        handler = _handler(request, asked)
+        async with aclosing(handler.events()) as batches:
             if asked.body.stream:
-                return await _stream(request, turn, batches)
+                return await _stream(request, handler, batches)
             async for _ in batches:
                 pass
-    return respond(turn.response)
+    return respond(handler.response)
 
 
 async def _stream(
-    request: web.Request, turn: Turn, batches: AsyncIterator[list[Json]]
+    request: web.Request, handler: ResponseHandler, batches: AsyncIterator[list[Json]]
 ) -> web.StreamResponse:
     first, stream, numbers = (
         await anext(batches),
@@ -91,7 +91,7 @@ async def _stream(
             # Codex retries after any other code.
             code = error["code"] if isinstance(cause, Overflow) else "server_error"
             failure = {"code": code, "message": error["message"]}
-            failed = {**turn.response, "status": "failed", "error": failure}
+            failed = {**handler.response, "status": "failed", "error": failure}
             event = {**error, "type": "error", "error": error}
             await send([event, {"type": "response.failed", "response": failed}])
         await write(request, stream, b"data: [DONE]\n\n")
@@ -105,7 +105,7 @@ async def connect(request: web.Request) -> web.Response:
 
 @routes.post("/v1/responses/input_tokens")
 async def input_tokens(request: web.Request) -> web.Response:
-    tokens = await _turn(request, await _parse(request)).count_tokens()
+    tokens = await _handler(request, await _parse(request)).count_tokens()
     return respond({"object": "response.input_tokens", "input_tokens": tokens})
 
 
@@ -188,8 +188,8 @@ def _names(request: web.Request, asked: Request) -> Json:
     return chat_names(msgspec.structs.asdict(asked.body), request.headers)
 
 
-def _turn(request: web.Request, asked: Request) -> Turn:
-    return Turn(
+def _handler(request: web.Request, asked: Request) -> ResponseHandler:
+    return ResponseHandler(
         request.app[SERVICES],
         request.get(TENANT),
         bearer_key(request),

@@ -1,6 +1,7 @@
 """Makes one response: gets its window, asks the model, and stores the answer.
 
-    async with aclosing(Turn(services, tenant, api_key, request, names).events()) as batches:
+    async with aclosing(ResponseHandler(services, tenant, api_key, request, names).events()) as
+    batches:
         async for events in batches:
             ...
 
@@ -50,7 +51,7 @@ UNANSWERED_RETENTION = "1d"
 PURGE_TIMEOUT_S = 5.0
 
 
-class Turn:
+class ResponseHandler:
     """One request for a response. `tenant` is None without a store, and `names` are those of
     `chat_names`. Methods raise `ApiError`, and the errors of the store."""
 
