@@ -109,7 +109,7 @@ class Strategy:
     compress: Compression | None = None
     """How the leader compresses the results of tools before it proposes them."""
     checksum: int = field(default=0, compare=False)
-    """Of the settings that decide what it removes; see `Limits`."""
+    """Of the settings that decide what it removes; see the node's `Limits`."""
 
     @property
     def has_list(self) -> bool:

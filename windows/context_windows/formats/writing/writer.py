@@ -2,9 +2,9 @@
 
     writer = begin("anthropic", "claude-opus-4-5", instructions="Be brief.")
     step = writer.write(messages)
-    # The request is step.settled, and then step.rest.
+    # The request is step.finalized, and then step.rest.
     later = step.writer.write([*messages[step.finalized_messages :], new])
-    # The request is step.settled, later.settled, and then later.rest.
+    # The request is step.finalized, later.finalized, and then later.rest.
 
 The caller's duties:
 1. Keep `Step.finalized` and `Step.writer`. Give that writer the messages behind the settled ones.
