@@ -1,16 +1,15 @@
 """Refuses a window for which the model's answer would look right, but be wrong."""
 
+from collections.abc import Mapping, Sequence
+from typing import Any
+
 from context_gateway.protocol.errors import Json, Overflow, invalid
-from context_gateway.protocol.items import content_text
 from context_gateway.protocol.requests import Request
 from context_windows import FittedWindow, OmissionCode
 from contextstore import Window
 
 AnyWindow = Window | FittedWindow[Json]
 """From the store, or from the library."""
-
-KEPT_SHARE_MIN = 0.9
-"""The store trims white space, but a cut takes more than this leaves."""
 
 _LOST_FILE: set[OmissionCode] = {
     "media_unsupported",
@@ -38,22 +37,25 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
     if last.get("role") != "user":
         return
     check_files(window)
-    if is_cut(last, window):
+    if is_last_message_cut(window):
         advice = 'Shorten the last message, or use truncation "disabled" to leave no room for the'
         raise Overflow(f"{advice} answer.", limit)
 
 
-def is_cut(question: Json, window: AnyWindow) -> bool:
-    """Whether the window, which ends with this message, lacks some of its text."""
-    given, sent = (
-        content_text(each.get("content") or "") for each in (question, window.messages[-1])
-    )
-    return len(sent) < KEPT_SHARE_MIN * len("".join(given.split()))
+def is_last_message_cut(window: AnyWindow) -> bool:
+    """Whether the window has shortened the last message of the history."""
+    # The library calls it `shortened`, and the store `truncated`.
+    return any(each["code"] in ("shortened", "truncated") for each in _last_omissions(window))
 
 
 def check_files(window: AnyWindow) -> None:
     """Raises `ApiError` if the model does not get a file of the last message."""
-    last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
-    for each in window.omitted:
-        if each["seq"] == last_seq and each["part"] is not None and each["code"] in _LOST_FILE:
+    for each in _last_omissions(window):
+        if each["part"] is not None and each["code"] in _LOST_FILE:
             raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")
+
+
+def _last_omissions(window: AnyWindow) -> list[Mapping[str, Any]]:
+    last_seq = window.body["head_seq"] if isinstance(window, Window) else window.last_seq
+    omitted: Sequence[Mapping[str, Any]] = window.omitted
+    return [each for each in omitted if each["seq"] == last_seq]

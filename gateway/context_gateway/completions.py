@@ -17,7 +17,7 @@ import msgspec
 from context_gateway.admission import ANSWER_COPIES, hold, hold_chunk, used_bytes
 from context_gateway.chains.recorder import Chat
 from context_gateway.chains.tenants import Tenant
-from context_gateway.checks import check_files, is_cut
+from context_gateway.checks import check_files, is_last_message_cut
 from context_gateway.fitting import budget_within, recorded_settings
 from context_gateway.limits import Caller, ModelLimits
 from context_gateway.protocol.answers import Answer
@@ -145,7 +145,7 @@ class Completion:
 
     def _lacks_question(self, window: FittedWindow[Json]) -> bool:
         last = self._request.messages[-1]
-        return last.get("role") == "user" and bool(window.messages) and is_cut(last, window)
+        return last.get("role") == "user" and is_last_message_cut(window)
 
     def _note(self, answer: Answer) -> None:
         """Count the answer, and record it if the model has ended it."""
