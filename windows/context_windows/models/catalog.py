@@ -4,7 +4,7 @@ import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from fnmatch import translate
+from fnmatch import fnmatchcase
 from functools import lru_cache
 from importlib import resources
 from typing import Any, NamedTuple
@@ -129,16 +129,11 @@ def _matching_facts(name: str, families: Sequence[Facts]) -> Facts:
     """The entries that match a name, merged into new dictionaries."""
     facts: Facts = {"rules": {}, "rates": {}}
     for entry in families:
-        if _pattern(entry["names"]).match(name):
+        if any(fnmatchcase(name, pattern) for pattern in entry["names"].split()):
             facts |= entry | {
                 key: facts.get(key, {}) | entry[key] for key in _GROUPS if key in entry
             }
     return facts
-
-
-@lru_cache(maxsize=1024)
-def _pattern(names: str) -> re.Pattern[str]:
-    return re.compile("|".join(map(translate, names.split())))
 
 
 def _add_open_weights(facts: Facts, name: Name, weights: Facts) -> None:
