@@ -12,7 +12,7 @@ from context_windows.formats.dialects.openai import arguments_value, foreign_fie
 from context_windows.formats.dialects.responses import parse_message
 from context_windows.formats.reading.message_fields import format_fields
 from context_windows.formats.rules.request_rules import qualified_name
-from context_windows.messages.envelopes import PREFIX, Envelope
+from context_windows.messages.envelopes import Envelope, has_envelope
 
 __all__ = [
     "Envelope",
@@ -25,8 +25,6 @@ __all__ = [
 ]
 
 _FORMAT = "openai-responses"
-_MESSAGE_FIELDS = format_fields({"type": "message"}, _FORMAT) - {"name"} | {"id", "role"}
-_ITEM_FIELDS = format_fields({"type": "reasoning"}, _FORMAT) | {"id", "role"}
 
 
 def checked_item(item: dict[str, Any]) -> dict[str, Any]:
@@ -35,7 +33,9 @@ def checked_item(item: dict[str, Any]) -> dict[str, Any]:
     This removes null fields, and the library's own fields such as `pinned`, which a proxy's callers
     must not set. Raises `InvalidInputError`, whose `details["field"]` is a path inside the item.
     """
-    fields = _MESSAGE_FIELDS if item["type"] == "message" else _ITEM_FIELDS
+    fields = format_fields(item, _FORMAT) | {"id", "role"}
+    if item["type"] == "message":
+        fields.remove("name")  # Only calls have one.
     kept = {name: value for name, value in item.items() if name in fields and value is not None}
     try:
         parse_message(kept)
@@ -50,8 +50,3 @@ def is_known_item(item: dict[str, Any]) -> bool:
         return formats.recognise(item) == _FORMAT
     except formats.FormatError:
         return False
-
-
-def has_envelope(item: dict[str, Any]) -> bool:
-    """Whether a reasoning item carries a packed `Envelope` as its `encrypted_content`."""
-    return str(item.get("encrypted_content", "")).startswith(PREFIX)

@@ -1,20 +1,16 @@
 """Chooses the format of the request when the caller names none: the format of the history."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 import msgspec
 
 from context_windows import formats
 from context_windows.api.sdk_objects import GivenMessage
 from context_windows.errors import InvalidInputError
+from context_windows.formats.reading.hints import is_plain_text
 
 FormatsSeen = Mapping[str, int]
 """The formats in a history, each with the position of its first message."""
-
-_OPENAI_FIELDS = frozenset(
-    {"tool_calls", "tool_call_id", "function_call", "name", "refusal", "reasoning_content"}
-)
 
 
 def with_formats_of(seen: FormatsSeen, messages: Iterable[GivenMessage]) -> FormatsSeen:
@@ -22,7 +18,7 @@ def with_formats_of(seen: FormatsSeen, messages: Iterable[GivenMessage]) -> Form
     found = dict(seen)
     for given in messages:
         message = msgspec.json.decode(given.json)
-        if not _is_plain_text(message):
+        if not is_plain_text(message):
             found.setdefault(formats.recognise(message), given.position)
     return found
 
@@ -40,13 +36,3 @@ def chosen_format(seen: FormatsSeen, default: str) -> str:
             field="format",
         )
     return next(iter(of_sdks or seen), default)
-
-
-def _is_plain_text(message: dict[str, Any]) -> bool:
-    """Whether a message is a role and text, which several SDKs write alike."""
-    if "type" in message or "parts" in message or not _OPENAI_FIELDS.isdisjoint(message):
-        return False
-    content = message.get("content")
-    if isinstance(content, list):
-        return all(block.get("type") == "text" for block in content)
-    return isinstance(content, str)

@@ -10,13 +10,17 @@ from types import NoneType
 from typing import Any
 
 from context_windows.errors import InvalidInputError
-from context_windows.formats.reading.message_fields import KNOWN_FIELDS, STRUCTURED_FIELDS
-from context_windows.messages.shapes import object_or_empty, string_or_empty
+from context_windows.formats.reading.hints import call_ids
+from context_windows.formats.reading.message_fields import (
+    CALL_FIELDS,
+    KNOWN_FIELDS,
+    STRUCTURED_FIELDS,
+)
 from context_windows.preparation.new_messages import ROLES, MessageBody
 
 _FIELDS = KNOWN_FIELDS | {*MessageBody.__struct_fields__}
 _ROLES = (*ROLES, "function", "model", None)
-_USUAL_FIELDS = frozenset({"role", "content", "tool_call_id", "tool_calls", "name", "inserted_at"})
+_USUAL_FIELDS = frozenset({"role", "content", "name", "inserted_at", *CALL_FIELDS})
 _ORDERED_COLUMNS = ("seq", "id", "inserted_at", "created_at", "timestamp")
 
 ORDER_ROWS_MAX = 32
@@ -92,7 +96,7 @@ def _sign_of_reversal(messages: Sequence[Any]) -> str:
             return f"their {column} goes down"
     called: set[str] = set()
     answered: set[str] = set()
-    for calls, results in map(_call_ids, rows):
+    for calls, results in map(call_ids, rows):
         if not answered.isdisjoint(calls - called):
             return "a tool's result comes before its call"
         called |= calls
@@ -112,16 +116,3 @@ def _is_descending(values: Sequence[Any], column: str) -> bool:
         return bool(values[0] != values[-1]) and all(a >= b for a, b in pairwise(values))
     except TypeError:  # Only some of the times have a time zone.
         return False
-
-
-def _call_ids(row: dict[str, Any]) -> tuple[set[str], set[str]]:
-    """The ids of a row's tool calls and of its results, in the formats of OpenAI and Anthropic."""
-    calls, content = row.get("tool_calls"), row.get("content")
-    blocks = [*map(object_or_empty, content)] if isinstance(content, list) else []
-    called = [object_or_empty(call).get("id") for call in calls] if isinstance(calls, list) else []
-    called += [block.get("id") for block in blocks if block.get("type") == "tool_use"]
-    answered = [row.get("tool_call_id"), *(block.get("tool_use_id") for block in blocks)]
-    (answered if "output" in row else called).append(row.get("call_id"))
-    return {*filter(None, map(string_or_empty, called))}, {
-        *filter(None, map(string_or_empty, answered))
-    }

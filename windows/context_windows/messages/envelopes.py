@@ -27,6 +27,11 @@ class Envelope(NamedTuple):
         return f"{PREFIX}{model}\n{body}"
 
 
+def has_envelope(item: dict[str, Any]) -> bool:
+    """Whether a reasoning item carries a packed `Envelope` as its `encrypted_content`."""
+    return str(item.get("encrypted_content", "")).startswith(PREFIX)
+
+
 def model_and_body(packed: str) -> tuple[str, str]:
     model, _, body = packed.removeprefix(PREFIX).rpartition("\n")
     return model, body
