@@ -151,6 +151,9 @@ def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
         # Without the two words that the cut may have split.
         half = chars_max // 2
         text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
+    # No pattern accepts an ordinary word, and it is much faster to remove them than to search them.
+    words = text.split(" ")
+    text = " ".join(["" if word.isalpha() and word.islower() else word for word in words])
     taken: set[str] = set()
     for match in _IN_TEXT.finditer(text):
         value, kind = match[0], match.lastgroup or ""
