@@ -19,7 +19,7 @@ from context_windows.readers.transcripts import Transcript, newest_leaf, objects
 # ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
 
 
-class _Said(msgspec.Struct):
+class _ShareGptMessage(msgspec.Struct):
     speaker: str = msgspec.field(name="from")
     value: str
 
@@ -37,23 +37,24 @@ def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
     """Read `[{"from", "value"}]`. An unknown speaker is a user, with `metadata.name`. Other fields
     stay on their message."""
     transcript = Transcript()
-    for said, given in zip(msgspec.convert(messages, list[_Said]), messages, strict=True):
-        speaker = said.speaker.lower().replace("-", "_")
+    parsed = msgspec.convert(messages, list[_ShareGptMessage])
+    for message, given in zip(parsed, messages, strict=True):
+        speaker = message.speaker.lower().replace("-", "_")
         others = {name: given[name] for name in given if name not in ("from", "value")}
         first = len(transcript.messages)
         transcript.begin()
-        if speaker == "function_call" and (calls := _parse_calls(said.value)):
+        if speaker == "function_call" and (calls := _parse_calls(message.value)):
             for call in calls:
                 transcript.add_call(call.name, arguments_value(call.arguments))
         elif speaker in _RESULTS and transcript.waits_for_result:
-            transcript.add_result(speaker, said.value)
+            transcript.add_result(speaker, message.value)
         elif speaker in (*_MODELS, "function_call"):
-            transcript.add_text("assistant", said.value)
+            transcript.add_text("assistant", message.value)
         elif speaker == "system":
-            transcript.add_text("system", said.value)
+            transcript.add_text("system", message.value)
         else:
-            transcript.begin(name=None if speaker in ("human", "user") else said.speaker)
-            transcript.add_text("user", said.value)
+            transcript.begin(name=None if speaker in ("human", "user") else message.speaker)
+            transcript.add_text("user", message.value)
         transcript.messages[first:] = [others | each for each in transcript.messages[first:]]
     return transcript
 
@@ -122,14 +123,12 @@ def read_chatgpt(record: dict[str, Any]) -> Transcript:
 
 def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
     content, role = message.content or {}, message.author.role
-    content_type, facts = content.get("content_type"), message.metadata or {}
-    model = string_or_empty(facts.get("model_slug")) if role == "assistant" else None
+    content_type, metadata = content.get("content_type"), message.metadata or {}
+    model = string_or_empty(metadata.get("model_slug")) if role == "assistant" else None
     transcript.begin(timestamp(message.create_time), model=model)
     text = _gpt_text(transcript, content)
     if role != "user":
-        cited = objects(facts.get("content_references"))
-        links = {str(each.get("matched_text")): string_or_empty(each.get("alt")) for each in cited}
-        text = _MARKUP.sub(lambda found: links.get(found[0]) or found[1] or "", text)
+        text = _without_markup(text, objects(metadata.get("content_references")))
     if content_type == "reasoning_recap":
         return  # "Thought for 5 seconds"
     if content_type in ("user_editable_context", "model_editable_context"):
@@ -143,11 +142,15 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
         transcript.add_call(message.recipient, arguments_value(text))
     else:
         transcript.add_text(role, text)
-        for attachment in objects(facts.get("attachments")):
-            # Images are among the parts too.
-            if not string_or_empty(attachment.get("mime_type")).startswith("image/"):
-                name = string_or_empty(attachment.get("name"))
-                transcript.add_text(role, transcript.missing_file(name))
+        _add_gpt_attachments(transcript, role, objects(metadata.get("attachments")))
+
+
+def _add_gpt_attachments(transcript: Transcript, role: str, files: list[dict[str, Any]]) -> None:
+    for file in files:
+        # An image is also among the message's parts, where it already got a placeholder.
+        if not string_or_empty(file.get("mime_type")).startswith("image/"):
+            name = string_or_empty(file.get("name"))
+            transcript.add_text(role, transcript.missing_file(name))
 
 
 _MARKUP = re.compile(
@@ -156,6 +159,13 @@ _MARKUP = re.compile(
     r"|【[\d:]+†(?:source|L[\dL-]+)】"
 )
 """What the app shows as a citation, a name or a link. The group has the words of the last two."""
+
+
+def _without_markup(text: str, references: list[dict[str, Any]]) -> str:
+    """Replace ChatGPT's inline markup with the `alt` text of its reference, or else with the words
+    that the app shows. Markup with neither is removed."""
+    links = {str(each.get("matched_text")): string_or_empty(each.get("alt")) for each in references}
+    return _MARKUP.sub(lambda found: links.get(found[0]) or found[1] or "", text)
 
 
 def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:

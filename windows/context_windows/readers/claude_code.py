@@ -82,18 +82,23 @@ def read(records: list[dict[str, Any]]) -> Transcript:
         line.message = msgspec.convert(line.message, _Message) if is_message else None
     started = next(filter(None, (timestamp(line.timestamp) for line in lines)), None)
     transcript = Transcript(created_at=started)
-    spoken = [line for line in lines if line.message]
-    is_sub_agent = bool(spoken) and all(line.is_sidechain for line in spoken)
-    if spoken:
-        # A resumed session begins with lines of the earlier one. A sub-agent has its parent's id.
-        agent = (spoken[-1].agent_id or spoken[0].uuid) if is_sub_agent else None
-        session = spoken[-1].session_id or spoken[0].uuid
-        transcript.id = ":".join(filter(None, (session, agent)))
+    messages = [line for line in lines if line.message]
+    is_sub_agent = bool(messages) and all(line.is_sidechain for line in messages)
+    if messages:
+        transcript.id = _conversation_id(messages, is_sub_agent=is_sub_agent)
     if not is_sub_agent:
-        transcript.left_out["lines of sub-agents"] += sum(line.is_sidechain for line in spoken)
+        transcript.left_out["lines of sub-agents"] += sum(line.is_sidechain for line in messages)
         lines = [line for line in lines if not line.is_sidechain]
     _Reader(transcript).read(lines)
     return transcript
+
+
+def _conversation_id(lines: list[_Line], *, is_sub_agent: bool) -> str:
+    # A resumed session begins with lines of the earlier session, so the last line decides.
+    session = lines[-1].session_id or lines[0].uuid
+    # A sub-agent shares the session id of its parent, so the agent id is added.
+    agent = (lines[-1].agent_id or lines[0].uuid) if is_sub_agent else None
+    return ":".join(filter(None, (session, agent)))
 
 
 class _Reader:
@@ -134,13 +139,14 @@ class _Reader:
                     first.usage = message.usage or first.usage  # The last count is complete.
                     continue
             elif line.type == "user":
-                message.content = [each for each in message.blocks if not self._take(each, line)]
+                blocks = message.blocks
+                message.content = [each for each in blocks if not self._collect_result(each, line)]
                 if not message.content:
                     continue
             joined.append(line)
         return joined
 
-    def _take(self, block: dict[str, Any], line: _Line) -> bool:
+    def _collect_result(self, block: dict[str, Any], line: _Line) -> bool:
         """Put the block in `_results`, if it is a result."""
         if block.get("type") != "tool_result":
             return False

@@ -406,7 +406,8 @@ def _are_messages(values: Iterable[dict[str, Any]]) -> bool:
     for value in values:
         if column(value, (*CHAT_IDS, *_MESSAGE_LISTS, "mapping", "chat_messages", "chat")):
             return False
-        has_speaker |= bool(column(value, SPEAKERS)) or value.get("type") in ("human", "ai")
+        if column(value, SPEAKERS) or value.get("type") in ("human", "ai"):
+            has_speaker = True
     return has_speaker
 
 
@@ -496,43 +497,24 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
 
 
 def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversation:
-    name = next((name for name in _MESSAGE_LISTS if name in record), None)
-    if name is None:
-        raise InvalidRecord(
-            f"It has no `messages`, but {', '.join(list(record)[:8]) or 'nothing'}."
-        )
+    name = _message_list_name(record)
+    # Each step removes the fields that it understands from `others`. The rest become metadata.
     others = {key: value for key, value in record.items() if value is not None}
     given = others.pop("id" if "id" in others else column(others, CHAT_IDS), None)
-    messages = others.pop(name, [])
-    if not isinstance(messages, list) or not all(isinstance(message, dict) for message in messages):
-        raise InvalidRecord(f"`{name}` must be a list of messages, each an object with a `role`.")
-    if not messages and (name != "messages" or given is None):
+    rows = _pop_rows(others, name)
+    # The export of an empty context has an id and `messages`, and its settings are worth keeping.
+    is_like_export = name == "messages" and given is not None
+    if not rows and not is_like_export:
         return Conversation(_context_id(given, record), [], {}, Counter(["empty conversations"]))
     reader = RowReader(roles)
-    if messages and _is_sharegpt(messages[0]):
-        messages = reader.from_sharegpt(messages)
-    if isinstance(others.get("system"), (str, list)) and (system := others.pop("system")):
-        messages = [{"role": "system", "content": system}, *messages]
-    messages = reader.read(messages, others)
-    given_seqs = enumerate([0, *(message.get("seq") for message in messages)])
-    seqs = {old: new for new, old in given_seqs if type(old) is int}
-    if any(old != new for old, new in seqs.items()):
-        reader.notes["Conversations whose messages have other seqs than in the file"] += 1
-    messages = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
-    head_seq = others.pop("head_seq", None)
-    head_seq = seqs.get(head_seq, head_seq) if type(head_seq) is int else head_seq
-    if head_seq is not None and not (type(head_seq) is int and 0 <= head_seq <= len(messages)):
-        raise InvalidRecord(f"`head_seq` must be a number from 0 to {len(messages)}.")
-    if type(withheld := others.pop("withheld_seq", 0)) is not int:
-        raise InvalidRecord("`withheld_seq` must be the number of a message.")
-    withheld_seq = max([new for old, new in seqs.items() if old <= withheld], default=0)
-    config = {key: others.pop(key) for key in CONFIG_FIELDS if key in others}
-    for key, (shape, check) in PREAMBLE_FIELDS.items():
-        with suppress(KeyError, msgspec.ValidationError, FormatError):
-            check(msgspec.convert(others[key], shape))
-            config[key] = others.pop(key)
+    messages, seqs = _renumbered(_read_rows(reader, rows, others), reader.notes)
+    head_seq = _pop_head_seq(others, seqs, len(messages))
+    withheld_seq = _pop_withheld_seq(others, seqs)
+    config = _pop_config(others)
     named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
-    is_deleted = others.get("deleted") is True and others.pop("deleted")
+    is_deleted = others.get("deleted") is True
+    if is_deleted:
+        del others["deleted"]
     context_id = _context_id(given, record)
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
@@ -548,9 +530,82 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         named_policy=named,
         head_seq=head_seq,
         is_deleted=is_deleted,
-        withheld_seq=withheld_seq if len(seqs) > 1 else withheld,
+        withheld_seq=withheld_seq,
         notes=reader.notes,
     )
+
+
+def _message_list_name(record: dict[str, Any]) -> str:
+    """The name of the field that contains the record's messages. Raises `InvalidRecord`."""
+    for name in _MESSAGE_LISTS:
+        if name in record:
+            return name
+    raise InvalidRecord(f"It has no `messages`, but {', '.join(list(record)[:8]) or 'nothing'}.")
+
+
+def _pop_rows(fields: dict[str, Any], name: str) -> list[dict[str, Any]]:
+    """Remove the list of messages from `fields` and return it. Raises `InvalidRecord`."""
+    rows = fields.pop(name, [])
+    if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
+        raise InvalidRecord(f"`{name}` must be a list of messages, each an object with a `role`.")
+    return rows
+
+
+def _read_rows(
+    reader: RowReader, rows: list[dict[str, Any]], fields: dict[str, Any]
+) -> list[dict[str, Any]]:
+    """Convert the rows to messages. A system prompt among the conversation's `fields` is removed
+    from them and becomes the first message."""
+    if rows and _is_sharegpt(rows[0]):
+        rows = reader.from_sharegpt(rows)
+    if isinstance(fields.get("system"), (str, list)) and (system := fields.pop("system")):
+        rows = [{"role": "system", "content": system}, *rows]
+    return reader.read(rows, fields)
+
+
+def _renumbered(
+    messages: list[dict[str, Any]], notes: Counter[str]
+) -> tuple[list[dict[str, Any]], dict[int, int]]:
+    """Prepare the messages to be appended from sequence number 1 on. Also returns a map from the
+    file's sequence numbers to the new numbers, which always contains 0."""
+    given_seqs = enumerate([0, *(message.get("seq") for message in messages)])
+    seqs = {old: new for new, old in given_seqs if type(old) is int}
+    if any(old != new for old, new in seqs.items()):
+        notes["Conversations whose messages have other seqs than in the file"] += 1
+    return [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)], seqs
+
+
+def _pop_head_seq(fields: dict[str, Any], seqs: dict[int, int], seq_max: int) -> int | None:
+    """Remove `head_seq` from `fields` and return it, renumbered by `seqs`. Raises `InvalidRecord`
+    if the number is out of range."""
+    given = fields.pop("head_seq", None)
+    if given is None:
+        return None
+    if type(given) is int and 0 <= (head_seq := seqs.get(given, given)) <= seq_max:
+        return head_seq
+    raise InvalidRecord(f"`head_seq` must be a number from 0 to {seq_max}.")
+
+
+def _pop_withheld_seq(fields: dict[str, Any], seqs: dict[int, int]) -> int:
+    """Remove `withheld_seq` from `fields` and return it, renumbered by `seqs`. Raises
+    `InvalidRecord` if the value is not an integer."""
+    given = fields.pop("withheld_seq", 0)
+    if type(given) is not int:
+        raise InvalidRecord("`withheld_seq` must be the number of a message.")
+    if len(seqs) == 1:  # The file does not number its messages, so there is nothing to map.
+        return given
+    return max([new for old, new in seqs.items() if old <= given], default=0)
+
+
+def _pop_config(fields: dict[str, Any]) -> dict[str, Any]:
+    """Remove the context's settings from `fields` and return them."""
+    config = {key: fields.pop(key) for key in CONFIG_FIELDS if key in fields}
+    for key, (shape, check) in PREAMBLE_FIELDS.items():
+        # An invalid value stays in `fields`, because another program may mean something else by it.
+        with suppress(KeyError, msgspec.ValidationError, FormatError):
+            check(msgspec.convert(fields[key], shape))
+            config[key] = fields.pop(key)
+    return config
 
 
 def _is_sharegpt(message: dict[str, Any]) -> bool:

@@ -86,8 +86,9 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
         name = string_or_empty(file.get("name") or file.get("type"))
         transcript.add_text(message.role, transcript.missing_file(name))
     transcript.set_usage(before, message.usage or {}, message.model)
-    transcript.left_out["lists of retrieved sources"] += bool(message.sources)
-    transcript.left_out["answers that no model wrote, such as API errors"] += bool(message.error)
+    transcript.left_out["lists of retrieved sources"] += 1 if message.sources else 0
+    errors = 1 if message.error else 0
+    transcript.left_out["answers that no model wrote, such as API errors"] += errors
 
 
 def _add_item(transcript: Transcript, item: dict[str, Any]) -> None:

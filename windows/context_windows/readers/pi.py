@@ -55,26 +55,32 @@ def read(entries: list[dict[str, Any]]) -> Transcript:
         if entry.id:  # An entry whose parent's line is broken follows the entry before it.
             transcript.go_to(ends.get(entry.parent_id, transcript.position))
         starts[entry.id or number] = transcript.position.seq
-        message, before = entry.message, len(transcript.messages)
-        transcript.begin(timestamp(entry.timestamp), model=message and message.model)
-        if message and message.role in ("user", "assistant", "toolResult"):
-            _add_message(transcript, message)
-            usage = {ours: message.usage.get(name, 0) for name, ours in _USAGE_NAMES.items()}
-            transcript.set_usage(before, usage, message.model)
-        elif entry.type == "compaction":
-            start = starts.get(entry.first_kept_entry_id or entry.first_kept_entry_index)
-            kept = [] if start is None else transcript.branch(start)
-            summary = transcript.summary_message(entry.summary)
-            transcript.add_compaction([summary, *kept], entry.summary)
-        elif message or entry.type in ("branch_summary", "custom_message"):
-            transcript.left_out["summaries and other messages that pi wrote itself"] += 1
-        elif entry.type not in _BOOKKEEPING:
-            transcript.left_out[f"lines of the type {entry.type}"] += 1
+        _add_entry(transcript, entry, starts)
         if entry.id:
             ends[entry.id] = transcript.position
     if transcript.left_out and not transcript.messages:
         raise InvalidRecord("It begins like a session of pi, but has none of its messages.")
     return transcript
+
+
+def _add_entry(transcript: Transcript, entry: _Entry, starts: dict[str | int | None, int]) -> None:
+    """Add one entry of the session. `starts` maps each entry so far to the sequence number of the
+    message before it, so that a compaction can find the messages that it kept."""
+    message, before = entry.message, len(transcript.messages)
+    transcript.begin(timestamp(entry.timestamp), model=message and message.model)
+    if message and message.role in ("user", "assistant", "toolResult"):
+        _add_message(transcript, message)
+        usage = {ours: message.usage.get(name, 0) for name, ours in _USAGE_NAMES.items()}
+        transcript.set_usage(before, usage, message.model)
+    elif entry.type == "compaction":
+        start = starts.get(entry.first_kept_entry_id or entry.first_kept_entry_index)
+        kept = [] if start is None else transcript.branch(start)
+        summary = transcript.summary_message(entry.summary)
+        transcript.add_compaction([summary, *kept], entry.summary)
+    elif message or entry.type in ("branch_summary", "custom_message"):
+        transcript.left_out["summaries and other messages that pi wrote itself"] += 1
+    elif entry.type not in _BOOKKEEPING:
+        transcript.left_out[f"lines of the type {entry.type}"] += 1
 
 
 def _add_message(transcript: Transcript, message: _Message) -> None:

@@ -20,7 +20,8 @@ def add_to_answer(transcript: Transcript, item: dict[str, Any]) -> None:
     elif kind == "reasoning":
         found = texts(transcript, item.get("content") or item.get("summary"))
         transcript.add_text("assistant", "\n\n".join(found), "reasoning")
-        transcript.left_out["blocks of encrypted reasoning"] += bool(item.get("encrypted_content"))
+        encrypted_blocks = 1 if item.get("encrypted_content") else 0
+        transcript.left_out["blocks of encrypted reasoning"] += encrypted_blocks
     else:
         transcript.add_text("assistant", "\n".join(texts(transcript, item.get("content"))))
 

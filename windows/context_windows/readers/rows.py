@@ -46,10 +46,10 @@ ROLES = {
     **dict.fromkeys(("bot", "chatbot", "ai", "model", "gpt", "chatgpt", "agent"), "assistant"),
 }
 
-_OWN = frozenset(MessageBody.__struct_fields__)
-_COMMON = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
+_STORE_FIELDS = frozenset(MessageBody.__struct_fields__)
+_COMMON_FIELDS = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
 
-_WHOLE_MESSAGES = ("message", "message_data")
+_SDK_MESSAGE_COLUMNS = ("message", "message_data")
 """The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
@@ -78,7 +78,7 @@ class RowReader:
         messages = []
         times: list[str] = []
         for number, row in enumerate(rows, 1):
-            if {"seq", "parts"} <= row.keys() <= _OWN:  # from an export
+            if {"seq", "parts"} <= row.keys() <= _STORE_FIELDS:  # from an export
                 messages.append(row)
                 continue
             try:
@@ -126,13 +126,13 @@ class RowReader:
     def _message(self, given: dict[str, Any]) -> dict[str, Any]:
         row, others = _without_nulls(given), {}
         time = self._take_time(row)
-        name = column(row, _WHOLE_MESSAGES)
-        whole = row.get(name)
+        name = column(row, _SDK_MESSAGE_COLUMNS)
+        sdk_message = row.get(name)
         if not column(row, SPEAKERS):  # With a role, JSON in a text is what somebody wrote.
-            whole = _decoded(whole)
-        if isinstance(whole, dict) and _format(whole):
+            sdk_message = _decoded(sdk_message)
+        if isinstance(sdk_message, dict) and _format(sdk_message):
             del row[name]
-            row, others = _without_nulls(whole), row
+            row, others = _without_nulls(sdk_message), row
             time = time or self._take_time(row)
         self._take_role(row)
         if row.get("role", "user") == "user":  # An answer may have the id of a bot.
@@ -211,7 +211,8 @@ class RowReader:
         """The message with `others`, and the fields that its format lacks, in its metadata."""
         format = recognise(row)
         # With an id, a message in the store's own shape looks like one of the AI SDK.
-        known = (_OWN if format in (PARTS, "ai-sdk") else _COMMON) | format_fields(row, format)
+        known = _STORE_FIELDS if format in (PARTS, "ai-sdk") else _COMMON_FIELDS
+        known = known | format_fields(row, format)
         message = {name: value for name, value in row.items() if name in known}
         others |= {name: row[name] for name in row if name not in known and row[name] is not None}
         if not isinstance(message.get("metadata", {}), dict):

@@ -50,7 +50,8 @@ def read(record: dict[str, Any]) -> Transcript:
             transcript.left_out["messages of sub-agents"] += 1
             continue
         is_from_app = message.role == "user" and (has_answered or message.is_demo)
-        has_answered |= message.role == "assistant" and not message.is_demo
+        if message.role == "assistant" and not message.is_demo:
+            has_answered = True
         transcript.begin(typed=False if is_from_app else None)
         _add_message(transcript, message)
     return transcript

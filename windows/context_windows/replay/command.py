@@ -92,7 +92,8 @@ def run(options: argparse.Namespace) -> None:
         )
     tables, count, skipped = tables_of(results), len(results), sample.short + small
     calls = tables[comparison.budgets[0]][0].score.calls
-    title = f"{calls:,} calls of {options.model} in {count:,} conversation{'s' * (count > 1)}"
+    noun = "conversations" if count > 1 else "conversation"
+    title = f"{calls:,} calls of {options.model} in {count:,} {noun}"
     if options.json:
         about = {"model": options.model, "is_sample": sample.is_partial, "skipped": skipped}
         print(json.dumps(about | as_json(results)))

@@ -77,11 +77,12 @@ class Contents:
             counts = tokens.count_parts(settings.tokenizer, message["parts"], settings.model)
             size = MESSAGE_OVERHEAD_TOKENS + sum(counts)
         text = normalized(" ".join(strings([[each.text, each.value] for each in pieces])))
-        said = normalized(" ".join(each.text for each in pieces if each.kind == TEXT))
+        prose = normalized(" ".join(each.text for each in pieces if each.kind == TEXT))
         typed = 0
-        if said and item.role != "assistant":
+        if prose and item.role != "assistant":
             for bit, texts in enumerate(self.typed.values()):
-                typed |= all(_has_words(said, each) for each in texts) << bit
+                if all(_has_words(prose, each) for each in texts):
+                    typed |= 1 << bit
         calls = frozenset(each.call_id for each in pieces if each.kind == CALL)
         results = frozenset(each.call_id for each in pieces if each.kind == RESULT)
         key = digest(item.role.encode() + json)
@@ -125,9 +126,9 @@ class View:
     def breakpoints(self, provider: str) -> list[int]:
         """The blocks that `formats.writing.cache_breakpoints` marks, ascending."""
         turns = self._turns
-        has_system = bool(turns) and turns[0].speaker == "system"
-        chosen = turns[:has_system]
-        chosen += [each for each in turns[has_system:][:1] if each.size_bytes >= OPENING_CHARS_MIN]
+        start = 1 if turns and turns[0].speaker == "system" else 0
+        chosen = turns[:start]
+        chosen += [each for each in turns[start:][:1] if each.size_bytes >= OPENING_CHARS_MIN]
         if provider != OPENAI:
             if len(turns) >= 3 and turns[-1].end - turns[-3].end >= LOOKBACK_BLOCKS:
                 chosen.append(turns[-3])
@@ -149,8 +150,8 @@ class View:
             self.prefixes.add(b"", 0)
         self.prefixes.add(message.digest, message.tokens)
         speaker = _SPEAKERS.get(item.role, item.role)
-        goes_on = bool(self._turns) and self._turns[-1].speaker == speaker
-        size_bytes = message.size_bytes + (self._turns.pop().size_bytes if goes_on else 0)
+        continues_turn = bool(self._turns) and self._turns[-1].speaker == speaker
+        size_bytes = message.size_bytes + (self._turns.pop().size_bytes if continues_turn else 0)
         self._turns.append(_Turn(speaker, size_bytes, len(self.prefixes.keys)))
 
 

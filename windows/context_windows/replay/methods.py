@@ -113,8 +113,7 @@ def _system_prompt(window: Sequence[Item]) -> list[Item]:
 def _newest_steps(items: list[Item], target: int, room: int, is_typed: IsTyped) -> list[Item]:
     """The last question, and as many steps as fit in `target` tokens. The newest step always stays,
     and is cut if it does not fit in the `room`."""
-    asked = next((at for at in reversed(range(len(items))) if is_typed(items[at])), len(items))
-    question = [item for item in items[asked : asked + 1] if not item.has_links()]
+    asked, question = _last_question(items, is_typed)
     calls = {id for item in items for id in item.call_ids()}
     start, tokens, awaited = len(items), size(question), set[str]()
     for at, item in reversed([*enumerate(items)]):
@@ -123,9 +122,18 @@ def _newest_steps(items: list[Item], target: int, room: int, is_typed: IsTyped) 
             break
         awaited |= calls.intersection(item.parts[part].call_id for part in _results(item))
         awaited -= item.call_ids()
-        if not awaited and not (at and item.role == items[at - 1].role == "assistant"):
+        is_inside_answer = at > 0 and item.role == items[at - 1].role == "assistant"
+        # A window must not begin between a tool call and its result, or within an answer.
+        if not awaited and not is_inside_answer:
             start = at
     return _cut([*(question if asked < start else ()), *items[start:]], room)
+
+
+def _last_question(items: list[Item], is_typed: IsTyped) -> tuple[int, list[Item]]:
+    """The index of the last message that the user typed, or `len(items)`, and a list with that
+    message. The list is empty if the message has a tool call or result, so cannot be kept alone."""
+    index = next((at for at in reversed(range(len(items))) if is_typed(items[at])), len(items))
+    return index, [item for item in items[index : index + 1] if not item.has_links()]
 
 
 def _cut(items: list[Item], room: int) -> list[Item]:

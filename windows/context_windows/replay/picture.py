@@ -48,8 +48,9 @@ def picture(title: str, tables: Tables) -> str:
 
 def _row(row: Row, y: int, bill_scale: float, loss_scale: float) -> Iterator[str]:
     weight, colour = ("bold", "ours") if row.is_ours else ("", "other")
-    yield _text(BILL_LEFT - 8, y, row.name + " *" * bool(row.score.over_budget), f"end {weight}")
-    spread = f" ({row.ratio_min:.2f}-{row.ratio_max:.2f})" * (row.ratio_min < row.ratio_max)
+    method = f"{row.name} *" if row.score.over_budget else row.name
+    yield _text(BILL_LEFT - 8, y, method, f"end {weight}")
+    spread = f" ({row.ratio_min:.2f}-{row.ratio_max:.2f})" if row.ratio_min < row.ratio_max else ""
     lost = row.shares["edits lost"]
     for x, width, label in (
         (BILL_LEFT, row.ratio * bill_scale, f"{row.ratio:.2f}{spread}"),

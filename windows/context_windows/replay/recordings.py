@@ -68,7 +68,8 @@ class Recording:
 
     def real_window(self, position: int, before: bool = False) -> list[Item]:
         """What the real agent had after so many messages, or `before` its compaction there."""
-        start = max((at for at in self.compactions if at <= position - before), default=0)
+        latest = position - 1 if before else position
+        start = max((at for at in self.compactions if at <= latest), default=0)
         window = [*self.compactions.get(start, ()), *self._items[start:position]]
         return [item for item in window if not item.is_blank()]
 
@@ -80,15 +81,13 @@ class Recording:
         roles = [item.role for item in self._items]
         for start, end in pairwise([0, *call_positions(roles), len(roles)]):
             messages = map(self.contents.of, self._items[start:end])
-            edits, names, todos = reader.read([piece for each in messages for piece in each.pieces])
-            if not start:
+            needs = reader.read([piece for each in messages for piece in each.pieces])
+            if not start:  # The messages before the first answer belong to no call.
                 continue
             view = view.moved_to(self.real_window(start))
-            wanted = [*(line for lines in edits for line in lines), *names, *todos]
-            sources = {text: source for text in wanted if (source := view.find(text))}
-            had = [[text for text in texts if text in sources] for texts in (names, todos, *edits)]
-            needs = Needs([lines for lines in had[2:] if lines], had[0], had[1])
-            yield Call(start, times[start], needs, sources, view.typed & (1 << typed[start]) - 1)
+            needs, sources = _found_in(view, needs)
+            typed_so_far = (1 << typed[start]) - 1
+            yield Call(start, times[start], needs, sources, view.typed & typed_so_far)
 
     def _prompt_tokens(self, prepared: Sequence[PreparedMessage]) -> int:
         """What the provider counted for the first request, beyond its messages."""
@@ -108,6 +107,19 @@ def count_calls(chat: Conversation) -> int:
     """The number of its model calls, without counting any tokens."""
     messages = [chat.messages[seq - 1] for seq in _active_seqs(chat)]
     return len(call_positions(["assistant" if _is_answer(each) else "" for each in messages]))
+
+
+def _found_in(view: View, needs: Needs) -> tuple[Needs, dict[str, Content]]:
+    """Reduce `needs` to the texts that the window contains. Also returns, for each such text, the
+    newest message that contains it."""
+    wanted = [*(line for lines in needs.edits for line in lines), *needs.names, *needs.todos]
+    sources = {text: source for text in wanted if (source := view.find(text))}
+
+    def found(texts: Sequence[str]) -> list[str]:
+        return [text for text in texts if text in sources]
+
+    edits = [lines for lines in map(found, needs.edits) if lines]
+    return Needs(edits, found(needs.names), found(needs.todos)), sources
 
 
 def _is_answer(message: dict[str, Any]) -> bool:

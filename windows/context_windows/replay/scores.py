@@ -159,9 +159,12 @@ class _Run:
         view = self._view
         is_over = view.tokens > self._settings.plan.budget
         is_split = not self._answered.isdisjoint(view.calls ^ view.results)
-        self._score.over_budget += is_over
-        self._score.split += is_split
-        self._score.faulty += is_over or is_split
+        if is_over:
+            self._score.over_budget += 1
+        if is_split:
+            self._score.split += 1
+        if is_over or is_split:
+            self._score.faulty += 1
 
     def _read_again(self, missing: Sequence[str], call: Call) -> None:
         """Add a call and its result to the history: the passages around the missing texts."""
