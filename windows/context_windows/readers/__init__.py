@@ -1,1 +1,1 @@
-"""Reads files of conversations, for `contextstore import` and `context-windows replay`."""
+"""Reads conversation files for `contextstore import` and `context-windows replay`."""

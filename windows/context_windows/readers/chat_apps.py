@@ -1,9 +1,10 @@
-"""Reads conversations as ChatGPT and Claude export them, and the format ShareGPT.
+"""Reads the data exports of ChatGPT and Claude, and conversations in the ShareGPT format.
 
-Neither app documents its export, so the shapes are those of real files, and only what is needed is
-required. Both keep edited and regenerated messages in a tree. All its branches are read, and the
-transcript ends on the one that the app shows. Each reader raises `msgspec.ValidationError`, which
-names the field that has another shape.
+Neither app documents its export, so the structures here are taken from real files, and only the
+essential fields are required. Both apps store edited and regenerated messages as a tree. All
+branches are read, and the branch that the app shows becomes the active one.
+
+Each reader raises `msgspec.ValidationError`, with the field's name, if a field has the wrong type.
 """
 
 import re
@@ -16,7 +17,7 @@ from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, string_or_empty
 from context_windows.readers.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 
-# ShareGPT, with the roles for tools of LLaMA-Factory (data/README.md there).
+# ShareGPT, including the tool roles that LLaMA-Factory adds (see data/README.md in that project).
 
 
 class _ShareGptMessage(msgspec.Struct):
@@ -34,8 +35,8 @@ _RESULTS = ("observation", "function_response", "function", "tool")
 
 
 def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
-    """Read `[{"from", "value"}]`. An unknown speaker is a user, with `metadata.name`. Other fields
-    stay on their message."""
+    """Read ShareGPT messages, which look like `{"from": …, "value": …}`. An unknown speaker becomes
+    a user, whose name is stored in `metadata.name`. Other fields are copied to the message."""
     transcript = Transcript()
     parsed = msgspec.convert(messages, list[_ShareGptMessage])
     for message, given in zip(parsed, messages, strict=True):
@@ -67,7 +68,7 @@ def _parse_calls(text: str) -> list[_Call]:
     return calls if isinstance(calls, list) else [calls]
 
 
-# ChatGPT: Settings, Data controls, Export data.
+# ChatGPT's export, which users download under Settings > Data controls > Export data.
 
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e14)]
 
@@ -81,7 +82,7 @@ class _GptMessage(msgspec.Struct):
     author: _Author
     content: dict[str, Any] | None = None
     recipient: str | None = None
-    """`all`, or the tool that the model calls."""
+    """The name of the tool that the model calls, or `all` for an ordinary message."""
     create_time: _Seconds | None = None
     metadata: dict[str, Any] | None = None
 
@@ -102,11 +103,11 @@ _TEXT_FIELDS = (
     *("user_profile", "user_instructions", "model_set_context"),
     *("title", "url", "text", "result", "content", "summary"),
 )
-"""Where the types of content without `parts` have their text."""
+"""The fields that may contain the text of a ChatGPT message whose content has no `parts`."""
 
 
 def read_chatgpt(record: dict[str, Any]) -> Transcript:
-    """Read an element of ChatGPT's conversations.json."""
+    """Read one conversation from the conversations.json of a ChatGPT export."""
     chat = msgspec.convert(record, _GptChat)
     transcript = Transcript(title=chat.title, created_at=timestamp(chat.create_time))
     parents = {key: node.parent for key, node in chat.mapping.items()}
@@ -130,7 +131,7 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
     if role != "user":
         text = _without_markup(text, objects(metadata.get("content_references")))
     if content_type == "reasoning_recap":
-        return  # "Thought for 5 seconds"
+        return  # only a status line, such as "Thought for 5 seconds"
     if content_type in ("user_editable_context", "model_editable_context"):
         transcript.add_text("system", text)  # custom instructions, memories
     elif content_type == "thoughts":
@@ -158,7 +159,8 @@ _MARKUP = re.compile(
     r"[^\ue200\ue201]*\ue201|\ue200[^\ue200\ue201]*\ue201|\ue200\S*|[\ue201-\ue20f]"
     r"|【[\d:]+†(?:source|L[\dL-]+)】"
 )
-"""What the app shows as a citation, a name or a link. The group has the words of the last two."""
+"""Matches ChatGPT's inline markup for citations, entity names and links. For a name or a link,
+group 1 is the visible text."""
 
 
 def _without_markup(text: str, references: list[dict[str, Any]]) -> str:
@@ -182,7 +184,7 @@ def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:
     return "\n\n".join(filter(None, texts))
 
 
-# Claude: Settings, Privacy, Export data.
+# Claude's export, which users download under Settings > Privacy > Export data.
 
 
 class _ClaudeMessage(msgspec.Struct):
@@ -191,7 +193,8 @@ class _ClaudeMessage(msgspec.Struct):
     parent_message_uuid: str | None = None
     created_at: str | None = None
     text: str | None = None
-    """All that older exports have. It lacks what is no text in `content`."""
+    """The message as plain text, without tool calls or other blocks. It is used only if `content`
+    is missing or empty, as in older exports."""
     content: list[dict[str, Any]] | None = None
     attachments: list[dict[str, Any]] | None = None
     files: list[dict[str, Any]] | None = None
@@ -205,7 +208,7 @@ class _ClaudeChat(msgspec.Struct):
 
 
 def read_claude(record: dict[str, Any]) -> Transcript:
-    """Read an element of Claude's conversations.json."""
+    """Read one conversation from the conversations.json of a Claude export."""
     chat = msgspec.convert(record, _ClaudeChat)
     transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at))
     for message in _claude_messages(transcript, chat):
@@ -224,7 +227,8 @@ def read_claude(record: dict[str, Any]) -> Transcript:
 
 
 def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_ClaudeMessage]:
-    """Older exports name no parents: their messages are one branch."""
+    """Iterate over the chat's messages, moving the `transcript` to the parent of each. Older
+    exports do not record parents, so their messages form a single branch."""
     messages = {each.uuid: each for each in chat.chat_messages if each.uuid}
     parents = {key: each.parent_message_uuid for key, each in messages.items()}
     if not any(parent in messages for parent in parents.values()):
@@ -239,7 +243,7 @@ def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_Cla
 def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) -> None:
     name = string_or_empty(block.get("name")) or "tool"
     match block.get("type"):
-        case "thinking":  # Its signature is for a system prompt that the export does not have.
+        case "thinking":  # The signature is dropped: it is for a system prompt that we lack.
             transcript.add_text(role, string_or_empty(block.get("thinking")), "reasoning")
         case "tool_use":
             transcript.add_call(name, block.get("input") or {}, string_or_empty(block.get("id")))

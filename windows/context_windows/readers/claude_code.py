@@ -1,9 +1,9 @@
-"""Reads a log of Claude Code: a file of ~/.claude/projects, with one content block a line.
+"""Reads a Claude Code log: a file in ~/.claude/projects, with one content block per line.
 
-Each line names a parent, but that chain is not the conversation. It forks at parallel calls, and
-hooks continue it from stale lines, which would cut off answers that the model saw. So lines are
-read in the file's order, and only a rewind starts a branch: a prompt that follows the same message
-as an earlier prompt.
+Each line names a parent line, but following these links does not give the conversation. They fork
+at parallel tool calls, and hooks link to outdated lines, so answers that the model saw would be
+lost. Lines are therefore read in file order. Only a rewind starts a new branch; it is recognized as
+a prompt that follows the same message as an earlier prompt.
 """
 
 import re
@@ -19,15 +19,17 @@ _APP_TEXTS = (
     *("<local-command-", "<bash-stdout>", "<bash-stderr>", "<task-notification>"),
     *("<teammate-message", "[Request interrupted by user", "Caveat: The messages below"),
 )
-"""The beginnings of texts that the app writes in the user's role."""
+"""Prefixes of messages that have the user's role but were written by Claude Code."""
 
 _APP_TAG = re.compile(
     r"<(system-reminder|system[_-]instruction|command-name|command-message|ide_[a-z_]{1,30})>"
 )
-"""Elements that the app, or an editor around it, puts before what the user typed."""
+"""Matches the opening tag of an element that Claude Code, or an editor that embeds it, inserts
+before the user's text."""
 
 _ACCEPTED_PLAN = "Implement the following plan:"
-"""The first prompt after the user has accepted a plan and had the app clear its context."""
+"""The start of the prompt that Claude Code sends when the user accepts a plan and chooses to clear
+the context."""
 
 _CLEARED = "[Old tool result content cleared]"
 
@@ -64,7 +66,7 @@ class _Line(msgspec.Struct, rename="camel"):
 
 
 def is_line(line: dict[str, Any]) -> bool:
-    """Whether only Claude Code writes such a line."""
+    """Whether the line identifies its file as a Claude Code log."""
     if line.get("type") in ("user", "assistant") and "uuid" in line:
         return "content" in object_or_empty(line.get("message")) and "session_id" not in line
     return (
@@ -75,7 +77,8 @@ def is_line(line: dict[str, Any]) -> bool:
 
 
 def read(records: list[dict[str, Any]]) -> Transcript:
-    """Read the main conversation, or the sub-agent's if the file has no other."""
+    """Read the main conversation of a Claude Code log. Lines of sub-agents are skipped, unless the
+    file contains only a sub-agent's conversation."""
     lines = msgspec.convert(records, list[_Line])
     for line in lines:
         is_message = line.type in ("user", "assistant")
@@ -107,11 +110,13 @@ class _Reader:
         self._results: dict[str, list[Result]] = defaultdict(list)
         self._before_line: dict[str | None, Position] = {}
         self._before_prompt: dict[str | None, Position] = {}
-        """By the message that the prompt follows."""
+        """The transcript's position before each typed prompt, keyed by the uuid of the message that
+        the prompt follows. A second prompt with the same key is a rewind."""
         self._message_before: dict[str | None, str | None] = {}
-        """For each line of bookkeeping, the message that it follows."""
+        """Maps the uuid of each line that is not a message to the uuid of the message that it
+        follows."""
         self._first_kept: str | None = None
-        """The first line that the newest compaction kept beside its summary."""
+        """The uuid of the first line that the latest compaction kept in addition to its summary."""
 
     def read(self, lines: list[_Line]) -> None:
         transcript = self._transcript
@@ -123,8 +128,9 @@ class _Reader:
         transcript.left_out["results without a call"] += sum(map(len, self._results.values()))
 
     def _joined(self, lines: list[_Line]) -> list[_Line]:
-        """One line for each answer, and no results: those go to `_results`. A tool may end while
-        its answer is still streaming, so results stand between the lines of one answer."""
+        """Merge the lines of each assistant message into one line, and move tool results to
+        `_results`. A tool can finish while the model is still streaming, so the log may have
+        results between the lines of one message."""
         joined, answers, seen = [], dict[str, _Message](), set[str | None]()
         for line in lines:
             if line.uuid and line.uuid in seen:
@@ -136,7 +142,7 @@ class _Reader:
                 first = answers.setdefault(message.id, message)
                 if first is not message:
                     first.content = first.blocks + message.blocks
-                    first.usage = message.usage or first.usage  # The last count is complete.
+                    first.usage = message.usage or first.usage  # The last usage is the total.
                     continue
             elif line.type == "user":
                 blocks = message.blocks
@@ -147,7 +153,8 @@ class _Reader:
         return joined
 
     def _collect_result(self, block: dict[str, Any], line: _Line) -> bool:
-        """Put the block in `_results`, if it is a result."""
+        """Store the block in `_results` if it is a tool result, and return whether it was
+        stored."""
         if block.get("type") != "tool_result":
             return False
         output = self._text(block.get("content"))
@@ -156,7 +163,8 @@ class _Reader:
         return True
 
     def _follow_parent(self, line: _Line) -> None:
-        """Find out whether a prompt follows a rewind, or begins a cleared context."""
+        """Use the line's parent to detect two cases: a prompt after a rewind starts a new branch,
+        and a prompt that starts a cleared context is recorded as a compaction."""
         if line.parent_uuid is msgspec.UNSET:
             return
         transcript = self._transcript
@@ -230,7 +238,8 @@ class _Reader:
         transcript.add_compaction([transcript.summary_message(summary), *kept], summary)
 
     def _clear_results(self, call_ids: list[Any]) -> None:
-        """Record a compaction that only replaced the outputs of these calls."""
+        """Record a compaction in which Claude Code only replaced the results of the given tool
+        calls with a placeholder."""
         transcript = self._transcript
         last = transcript.compactions[-1] if transcript.compactions else None
         shown = (
@@ -238,7 +247,7 @@ class _Reader:
         )
         replacement = []
         for message in shown:
-            part = message["parts"][0]  # Each result is a message of its own.
+            part = message["parts"][0]  # Each tool result is a separate message.
             is_cleared = message["role"] == "tool" and part["tool_call_id"] in call_ids
             changes = {"parts": [{**part, "output": _CLEARED}]} if is_cleared else {}
             replacement.append(message | changes)
@@ -263,7 +272,8 @@ def _is_typed(line: _Line) -> bool:
 
 
 def _has_typed_words(text: str) -> bool:
-    """Of a slash command, only the arguments count as the user's words."""
+    """Whether the text contains anything that the user typed, rather than only what Claude Code
+    inserted. For a slash command, only the arguments count."""
     rest = text.strip()
     while tag := _APP_TAG.match(rest):
         rest = rest.partition(f"</{tag[1]}>")[2].lstrip()

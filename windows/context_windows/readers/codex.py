@@ -1,7 +1,7 @@
-"""Reads a log of Codex: a file of ~/.codex/sessions, with one item or event a line.
+"""Reads a Codex log: a file in ~/.codex/sessions, with one item or event per line.
 
-The `response_item` lines are what the model read and wrote. The `event_msg` lines repeat them for
-the screen, and add token counts and rollbacks.
+The `response_item` lines contain what the model read and wrote. The `event_msg` lines repeat that
+content for display, and add token counts and rollbacks.
 """
 
 import re
@@ -17,7 +17,8 @@ from context_windows.readers.transcripts import Position, Result, Transcript, ob
 
 _SUMMARIES = ("compaction", "compaction_summary")
 _APP_TEXT = re.compile(r"<[a-z_]{1,40}[ >]|# AGENTS\.md instructions")
-"""The beginning of a text that Codex writes in the user's role, such as `<environment_context>`."""
+"""Matches the start of a message that has the user's role but was written by Codex, such as
+`<environment_context>`."""
 
 _USAGE_NAMES = {
     "input_tokens": "input_tokens",
@@ -38,12 +39,13 @@ class _Line(msgspec.Struct):
 
 
 def is_line(line: dict[str, Any]) -> bool:
-    """Whether only Codex writes such a line."""
+    """Whether the line identifies its file as a Codex log."""
     return "payload" in line and line.get("type") in ("session_meta", "response_item", "event_msg")
 
 
 def read(records: list[dict[str, Any]]) -> Transcript:
-    """Read a session, with the system prompt as its instructions."""
+    """Read the lines of a Codex session. Its system prompt becomes the transcript's
+    `instructions`."""
     lines = msgspec.convert(records, list[_Line])
     header = next((line.payload for line in lines if line.type == "session_meta"), {})
     transcript = Transcript(created_at=timestamp(lines[0].timestamp))
@@ -64,7 +66,7 @@ class _Reader:
         self._model = ""
         self._is_answering = False
         self._before_answer = 0
-        """The number of messages before the newest answer."""
+        """The number of messages in the transcript before the latest assistant message."""
         self._total_usage: Any = None
 
     def read(self) -> None:
@@ -108,7 +110,8 @@ class _Reader:
             transcript.left_out[f"items of the type {kind}"] += 1
 
     def _add_input(self, transcript: Transcript, item: dict[str, Any], time: str | None) -> None:
-        """A message of another agent has no role. The model reads it like one of the user."""
+        """Add a message that the model received. A message from another agent has no role; it is
+        stored as a user message, because the model reads it as one."""
         role = string_or_empty(item.get("role")) or "user"
         transcript.begin(time, typed=None if role != "user" or self._is_typed(item) else False)
         for text in response_items.texts(transcript, item.get("content")):
@@ -124,7 +127,8 @@ class _Reader:
         self._transcript.add_results(self._results)
 
     def _add_usage(self, info: dict[str, Any]) -> None:
-        """An event with an unchanged total repeats the last counts."""
+        """Attach the usage of a `token_count` event to the latest assistant message. An event with
+        an unchanged total only repeats the previous counts, so it is ignored."""
         total, last = info.get("total_token_usage"), object_or_empty(info.get("last_token_usage"))
         if not last or (total and total == self._total_usage):
             return
@@ -166,8 +170,11 @@ class _Reader:
     def _summary_tokens(
         self, summary: dict[str, Any], kept: Transcript, following: list[_Line]
     ) -> int:
-        """The size of an encrypted summary, at four bytes a token. If it is redacted, the size
-        follows from Codex's estimate of the new history, which is its next token count."""
+        """Estimate the tokens of an encrypted summary, assuming four bytes per token.
+
+        If the summary was redacted from the log, its size is derived from the next `token_count`
+        event, which is Codex's own estimate of the history after the compaction.
+        """
         encrypted = string_or_empty(summary.get("encrypted_content"))
         info = next((x.payload.get("info") for x in following if x.is_event("token_count")), None)
         counts = object_or_empty(object_or_empty(info).get("last_token_usage"))

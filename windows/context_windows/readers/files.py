@@ -1,13 +1,17 @@
-"""Reads a file, one conversation at a time, whichever tool wrote them.
+"""Detects the format of a conversation file, and reads it one conversation at a time.
 
-A file is JSON Lines, a JSON array, one JSON object or CSV. It may be compressed with gzip, or be
-the ZIP archive of a chat app's export. JSON Lines of conversations need the memory of one line, the
-others that of the file. An invalid conversation becomes an `Entry` with a `problem`, and the
-following ones are still read.
+A file may be JSON Lines, a JSON array, a single JSON object or CSV. It may be compressed with gzip,
+or be the ZIP archive of a chat app's export. JSON Lines with one conversation per line are
+streamed; all other formats are loaded into memory. An invalid conversation becomes an `Entry` with
+a `problem`, and reading continues with the next conversation.
 
-`export` writes `{"id", "messages": […]}` with the context's settings, and data sets for fine-tuning
-the same without an id. A table has one message a row, with the id of its conversation. `rows` reads
-the messages of both. The other modules read the files of one app each into a `Transcript`.
+The module `rows` converts the messages of the generic formats:
+
+- `{"id", "messages": […]}` plus the context's settings, as `contextstore export` writes it;
+- the same without an id, as in data sets for fine-tuning;
+- tables with one message per row and a column for the conversation's id.
+
+Each app's own format has a module that reads it into a `Transcript`.
 """
 
 import codecs
@@ -62,10 +66,12 @@ LINE_BYTES_MAX = 2 << 30
 reported and skipped."""
 
 DOCUMENT_BYTES_MAX = 2 << 30
-"""Maximum size of a table, or of a file that is one JSON value, after decompression."""
+"""Maximum size, after decompression, of input that must be loaded whole: a table, an agent's log,
+or a file that is a single JSON value."""
 
 PROBLEMS_FIRST_MAX = 50
-"""A file that begins with this many invalid entries is taken for another kind of file."""
+"""If this many entries at the start of a file are all invalid, the file is rejected as not being a
+conversation file."""
 
 FORMATS = (
     'These formats are read: lines like {"messages": […]}; a JSON list of messages; the rows of a'
@@ -79,13 +85,14 @@ CONFIG_FIELDS = (
     *("model", "token_budget", "trigger_ratio", "target_ratio", "policy", "tokenizer"),
     *("model_family", "metadata", "retention"),
 )
-"""The settings of a context in an export."""
+"""The fields of an exported conversation that are imported as the context's settings."""
 
 PREAMBLE_FIELDS: dict[str, tuple[Any, Callable[[Any], None]]] = {
     "instructions": (str | list[dict[str, Any]], check_instructions),
     "tools": (list[dict[str, Any]] | dict[str, Any], lambda tools: check_tools(unwrapped(tools))),
 }
-"""Settings whose names other programs use too. A value that is no such setting becomes metadata."""
+"""The settings `instructions` and `tools`, each with its type and its validator. Other programs use
+these names too, so a value that fails validation is imported as metadata instead."""
 
 ASSIGNED_FIELDS = frozenset({"seq", "revision"})
 """Fields of exported messages that an import ignores, because the new store assigns them."""
@@ -99,7 +106,8 @@ _LOGS = (
     (gemini_cli.is_line, gemini_cli.read),
     (pi.is_line, pi.read),
 )
-"""The apps that write one conversation as many lines: a test for such a line, and the reader."""
+"""The apps whose logs spread one conversation over many lines. Each pair is a function that
+recognizes such a line and the app's reader."""
 _EXPORTS: tuple[tuple[Callable[[Any], bool], Callable[[Any], Transcript]], ...] = (
     (lambda record: "mapping" in record, chat_apps.read_chatgpt),
     (lambda record: "chat_messages" in record, chat_apps.read_claude),
@@ -108,7 +116,8 @@ _EXPORTS: tuple[tuple[Callable[[Any], bool], Callable[[Any], Transcript]], ...] 
     (open_webui.is_record, open_webui.read),
     (swe_agent.is_record, swe_agent.read),
 )
-"""The apps that write one conversation as one object: a test for the object, and the reader."""
+"""The apps that export each conversation as one JSON object. Each pair is a function that
+recognizes such an object and the app's reader."""
 _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
 _MESSAGE_LISTS = ("messages", "conversations", "conversation", "items", "traj")
 _ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
@@ -116,43 +125,55 @@ _ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
 
 @dataclass(frozen=True, slots=True)
 class Conversation:
-    """One conversation. `config` has the format of a PUT, `messages` that of an append."""
+    """A conversation read from a file, ready to be imported as a context. `config` is the body of
+    the PUT request that creates the context, and `messages` can be appended as they are."""
 
     id: str
     messages: list[dict[str, Any]]
     config: dict[str, Any] = field(default_factory=dict)
     left_out: Counter[str] = field(default_factory=Counter)
-    """What the file has and the context will not, counted by a plural noun."""
+    """Counts of the content that could not be imported, to report to the user. Each key is a plural
+    phrase, such as "results without a call"."""
     has_own_id: bool = True
-    """If not, the id is derived from the content, so equal conversations have the same."""
+    """Whether the file gave the conversation an id. Otherwise `id` is a hash of the content, so
+    identical conversations hash to the same id."""
     named_policy: dict[str, Any] | None = None
-    """The settings of the policy that `config` refers to."""
+    """The definition of the stored policy that `config` refers to by name, if the export includes
+    it."""
     head_seq: int | None = None
-    """The last message of the active branch, if the file names it."""
+    """The sequence number of the active branch's last message; None if the file does not specify
+    it."""
     is_deleted: bool = False
     withheld_seq: int = 0
-    """The user's other chats must not get its messages up to here."""
+    """Messages up to this sequence number must not be recalled in the user's other chats; 0 if
+    there is no such restriction."""
     notes: Counter[str] = field(default_factory=Counter, compare=False)
-    """How the file was interpreted, counted by a plural noun."""
+    """Counts of how the file was interpreted, to report to the user. Each key is a plural phrase,
+    such as "Repeated lines, read once"."""
     compactions: list[AppCompaction] = field(default_factory=list)
-    """Where the app shortened its own history, in order. `messages` has the full history."""
+    """The points where the app shortened its own history, in order. `messages` still contains the
+    full history."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A conversation of the file, or the `problem` with it."""
+    """The result of reading one record of a file: either a `conversation`, or a `problem` that
+    explains why the record is invalid."""
 
     location: str
-    """Such as "line 3" or "conversation 3", starting at 1."""
+    """Where the record is in the file, such as "line 3" or "conversation 3". Numbers start at 1."""
     conversation: Conversation | None
     problem: str = ""
     row: dict[str, Any] | None = None
-    """The value, if it is one message with the id of its conversation."""
+    """The decoded record, if it is a table row: a single message with its conversation's id."""
 
 
 class ConversationFile:
-    """The conversations of one file, in order. `size` is its size in bytes, None if unknown.
-    `roles` says which role a lowercase name in the file stands for. Errors begin with `name`."""
+    """Reads the conversations of one file, in order.
+
+    `size` is the file's size in bytes, or None if unknown. `roles` maps the file's speaker names,
+    in lowercase, to roles. `name` is put at the start of error messages.
+    """
 
     def __init__(
         self,
@@ -170,20 +191,23 @@ class ConversationFile:
 
     @property
     def position(self) -> int:
-        """About how many bytes of the file are done; 0 if `size` is unknown."""
+        """The approximate number of bytes processed so far, to show progress; 0 if `size` is
+        unknown."""
         return int(self._file.tell() * self._share) if self.size is not None else 0
 
     def next(self) -> Entry | None:
-        """The next entry, or None at the end. Damaged data ends the file with a `problem`. Raises
-        `InvalidFileError`, before any entry, if the file has no conversations."""
+        """Return the next entry, or None at the end of the file. If the file is damaged, the last
+        entry has a `problem`. Raises `InvalidFileError` if the file is unusable; for a file without
+        conversations, that happens before any entry is returned."""
         try:
             return next(self._entries, None)
         except InvalidFileError as error:
             raise InvalidFileError(f"{self._name}: {error.message}") from None
 
     def _conversations(self) -> Iterator[Entry]:
-        """The first valid entry shows whether the file is a table. Another kind of file gets one
-        error in place of a problem for each line."""
+        """Yield the file's entries, grouped by conversation if the first valid entry is a table
+        row. A file of an unknown kind raises one error instead of yielding a problem for each
+        line."""
         entries = self._read()
         first: list[Entry] = []
         for entry in entries:
@@ -201,8 +225,9 @@ class ConversationFile:
             yield from chain(first, entries)
 
     def _table(self, entries: Iterable[Entry], id_name: str) -> Iterator[Entry]:
-        """Group rows by conversation. They may be interleaved, so all are read first. An invalid
-        row stops the import, because any conversation may lack it."""
+        """Group table rows into conversations by the column `id_name`. Conversations may be
+        interleaved, so all rows are read first. An invalid row raises `InvalidFileError`, because
+        it could belong to any conversation."""
         chats: dict[str, list[bytes]] = {}
         size = 0
         for entry in entries:
@@ -242,7 +267,8 @@ class ConversationFile:
             )
 
     def _archive(self) -> Iterator[Entry]:
-        """Large exports have several files: conversations-000.json and so on."""
+        """Read every conversations*.json in a ZIP archive. Large exports are split into
+        conversations-000.json and so on."""
         if not self._file.seekable():
             raise InvalidFileError("A ZIP archive cannot be read from a pipe. Give its path.")
         with zipfile.ZipFile(self._file) as archive:
@@ -265,8 +291,8 @@ class ConversationFile:
                         yield replace(entry, location=f"{name}, {entry.location}")
 
     def _json(self, file: IO[bytes]) -> Iterator[Entry]:
-        """The first line that is not blank shows whether the file is one value, CSV, or one value
-        a line."""
+        """Read an uncompressed stream. Its first lines determine whether it is a single JSON value,
+        CSV, an agent's log, or JSON Lines."""
         lines = ((number, file.readline(LINE_BYTES_MAX + 1)) for number in count(1))
         number, first = next((number, text) for number, text in lines if not text.isspace())
         first = first.removeprefix(codecs.BOM_UTF8)
@@ -303,7 +329,7 @@ class ConversationFile:
         try:
             elements = _ELEMENTS.decode(without_lone_surrogates(text))
         except (msgspec.DecodeError, RecursionError):
-            # A single object is no table, even if it has the id of a conversation.
+            # A single object is not treated as a table row, even if it has a conversation id.
             yield replace(parse_entry("the file", text, self._roles), row=None)
             return
         if _are_messages(_object(bytes(element)) for element in elements):
@@ -316,8 +342,8 @@ class ConversationFile:
 
 @contextmanager
 def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[ConversationFile]:
-    """Open a file, or standard input for `-`. Its first bytes decide how it is read. Raises
-    `InvalidFileError` if the file cannot be read."""
+    """Open a conversation file, or standard input if `name` is `-`. The format is detected from the
+    content. Raises `InvalidFileError` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
             yield ConversationFile(stdin, None, roles, "Standard input")
@@ -334,7 +360,7 @@ def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[
 
 
 def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) -> Entry:
-    """Parse the JSON of one conversation."""
+    """Parse the JSON text of one conversation. Invalid input returns an entry with a `problem`."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -352,8 +378,9 @@ def _entry(location: str, record: Any, roles: Mapping[str, str]) -> Entry:
 def _find_log(
     lines: Iterator[tuple[int, bytes]],
 ) -> tuple[list[tuple[int, bytes]], _LogReader | None]:
-    """Read numbered lines until one shows whether the file is an agent's log, which may begin with
-    broken lines or with unknown types of lines. Returns these lines, and the log's reader."""
+    """Detect whether the numbered `lines` are an agent's log. Several lines may be needed, because
+    a log can start with corrupt or unknown lines. Returns the lines that were consumed, and the
+    reader for the log or None."""
     seen = []
     for number, text in islice(lines, PROBLEMS_FIRST_MAX):
         seen.append((number, text))
@@ -369,7 +396,8 @@ def _find_log(
 
 
 def _log_entry(texts: list[bytes], read: _LogReader) -> Entry:
-    """A broken line costs only itself: tools that redact secrets leave some, and so do crashes."""
+    """Read the lines of an agent's log as one conversation. Corrupt lines are skipped and counted,
+    because crashes and tools that redact secrets both leave such lines."""
     lines = [_object(text) for text in texts if text.strip()]
     valid = [line for line in lines if line]
     try:
@@ -383,7 +411,7 @@ def _log_entry(texts: list[bytes], read: _LogReader) -> Entry:
 
 
 def _object(text: bytes) -> dict[str, Any]:
-    """The JSON object in a line; empty if it has none."""
+    """Decode a JSON object. Returns an empty dictionary if the text is invalid or not an object."""
     try:
         return object_or_empty(msgspec.json.decode(without_lone_surrogates(text)))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -400,8 +428,9 @@ def _is_row(record: Any) -> bool:
 
 
 def _are_messages(values: Iterable[dict[str, Any]]) -> bool:
-    """Whether the values are the messages of one conversation: some have a speaker, and none is a
-    conversation or has the id of one. LangChain's messages have a `type` in place of a speaker."""
+    """Whether the values are the messages of one conversation, rather than conversations or table
+    rows. At least one value must name a speaker, and none may contain a message list or a
+    conversation id. LangChain's messages name the speaker in `type`."""
     has_speaker = False
     for value in values:
         if column(value, (*CHAT_IDS, *_MESSAGE_LISTS, "mapping", "chat_messages", "chat")):
@@ -418,7 +447,8 @@ def _is_csv_header(line: bytes) -> bool:
 
 
 def _csv_rows(lines: Iterable[bytes]) -> Iterator[Entry]:
-    """An empty value is NULL, unless it is the text of the message."""
+    """Yield an entry for each CSV row. Empty cells are treated as NULL and dropped, except in the
+    column with the message's text."""
     csv.field_size_limit(LINE_BYTES_MAX - 1)
     reader = csv.reader((line.decode() for line in lines), strict=True)
     try:
@@ -440,7 +470,8 @@ def _begins_document(line: bytes) -> bool:
 
 
 def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Number the repetitions of a conversation without an id, so that each gets a context."""
+    """Append "-2", "-3" and so on to the derived ids of identical conversations, so that each is
+    imported as a separate context."""
     seen: Counter[str] = Counter()
     for entry in entries:
         found = entry.conversation
@@ -452,8 +483,9 @@ def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
 
 
 def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
-    """The conversation in a decoded JSON value. Its messages have a shape that a node takes; their
-    sizes and the settings are checked by the node. Raises `InvalidRecord`."""
+    """Convert a decoded JSON value to a conversation, or raise `InvalidRecord`. The structure of
+    the messages is validated here; their sizes and the settings are left for the server to
+    check."""
     if isinstance(record, list) and _are_messages(map(object_or_empty, record)):
         record = {"messages": record}
     if not isinstance(record, dict):
@@ -468,8 +500,8 @@ def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
 
 
 def _check_messages(messages: list[dict[str, Any]]) -> None:
-    """Find invalid messages before their context is created. Limits are left to the node, which
-    may have higher ones."""
+    """Raise `InvalidRecord` for a malformed message, so that the import fails before its context is
+    created. Size limits are left to the server, which may allow more than the defaults."""
     for number, message in enumerate(messages, 1):
         try:
             read_message(msgspec.json.encode(message), "message")
@@ -520,7 +552,7 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         others = {"id": given, **others}
     left_out = keep_in_metadata(others, config) + reader.left_out
     if user := reader.user(others):
-        config["default_metadata"] = user  # A later import keeps what an app has added since.
+        config["default_metadata"] = user  # so a re-import keeps metadata that was added later
     return Conversation(
         context_id,
         messages,
@@ -613,9 +645,13 @@ def _is_sharegpt(message: dict[str, Any]) -> bool:
 
 
 def _as_new(message: dict[str, Any], seq: int, seqs: dict[int, int]) -> dict[str, Any]:
-    """The message for an append that gives it this seq. `seqs` has the new seq for each of the
-    file, which differ if the file has a fork or a part of a history. A message whose parent is not
-    in the file follows the one before."""
+    """Prepare a message to be appended with the sequence number `seq`: remove the fields that the
+    store assigns, and renumber its `parent`.
+
+    `seqs` maps the file's sequence numbers to the new numbers. They differ if the file contains a
+    fork or only part of a history. If the parent is not in the file, the message follows the
+    previous message.
+    """
     if message.get("seq") not in (None, seq):
         message = dict(message)
         if type(old := message.pop("parent", None)) is int and seqs.get(old, seq) < seq - 1:
@@ -626,7 +662,8 @@ def _as_new(message: dict[str, Any], seq: int, seqs: dict[int, int]) -> dict[str
 
 
 def _context_id(given: Any, record: dict[str, Any]) -> str:
-    """The given id if a context can have it. Otherwise one that every run derives alike."""
+    """Return the `given` id if it is a valid context id. Otherwise derive a stable id by hashing
+    the given id, or the whole record if there is no id."""
     if isinstance(given, (str, int)) and _ID.fullmatch(str(given)):
         return str(given)
     content = msgspec.json.encode(record if given is None else given)

@@ -1,7 +1,7 @@
-"""Reads a session of Gemini CLI: a file of ~/.gemini/tmp/PROJECT/chats.
+"""Reads a Gemini CLI session: a file in ~/.gemini/tmp/PROJECT/chats.
 
-Older versions write one object with `messages`. Newer ones write lines: a header, then messages and
-changes. A message that is written again replaces its earlier version.
+Older versions write one JSON object with `messages`. Newer versions write JSON Lines: a header,
+followed by messages and updates. A message with a repeated id replaces its earlier version.
 """
 
 from collections import defaultdict
@@ -49,12 +49,13 @@ class _Message(msgspec.Struct, rename="camel"):
 
 
 def is_line(line: dict[str, Any]) -> bool:
-    """Whether the object is a session, or the header of one."""
+    """Whether the object is a whole Gemini CLI session or the header line of a session."""
     return {"sessionId", "projectHash"} <= line.keys()
 
 
 def read(lines: list[dict[str, Any]]) -> Transcript:
-    """Read the lines of a session. The older form is a single line."""
+    """Read the lines of a Gemini CLI session. Pass a session in the older format as a single
+    line."""
     header = next(filter(is_line, lines))
     transcript = Transcript(created_at=timestamp(string_or_empty(header.get("startTime"))))
     transcript.id = string_or_empty(header["sessionId"])
@@ -63,7 +64,7 @@ def read(lines: list[dict[str, Any]]) -> Transcript:
     head = None
     for line in lines:
         settings = object_or_empty(line.get("$set", line))
-        if "messages" in settings:  # the whole history
+        if "messages" in settings:  # The line replaces the whole history.
             head = None
             for message in msgspec.convert(settings["messages"], list[_Message]):
                 messages[message.id], parents[message.id], head = message, head, message.id
@@ -89,7 +90,7 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
         _add_answer(transcript, message)
     elif message.type == "user":
         parts = _parts(message.content)
-        # A result may be here as well as in its call. Only a call that still waits takes it.
+        # A tool result may be logged both here and with its call, so only unanswered calls get it.
         for part in parts:
             if response := object_or_empty(part.get("functionResponse")):
                 result = Result(_text(transcript, part), timestamp(message.timestamp))
@@ -124,7 +125,8 @@ def _add_answer(transcript: Transcript, message: _Message) -> None:
 
 
 def _parts(content: Any) -> list[dict[str, Any]]:
-    """Content is a text, a part, or a list of both."""
+    """Normalize Gemini content to a list of parts. Content may be a string, a part, or a list of
+    strings and parts."""
     items = content if isinstance(content, list) else [content]
     return objects([{"text": item} if isinstance(item, str) else item for item in items if item])
 
@@ -134,7 +136,7 @@ def _text(transcript: Transcript, content: Any) -> str:
     for part in _parts(content):
         if "functionResponse" in part:
             value = object_or_empty(object_or_empty(part["functionResponse"]).get("response"))
-            only = next(iter(value.values())) if len(value) == 1 else None  # output, or error
+            only = next(iter(value.values())) if len(value) == 1 else None  # `output` or `error`
             texts.append(only if isinstance(only, str) else compact(value))
         elif "inlineData" in part or "fileData" in part:
             texts.append(transcript.missing_file("an attachment"))

@@ -1,4 +1,4 @@
-"""Reads LibreChat's export of a conversation as JSON, with its branches as a list or nested."""
+"""Reads LibreChat's JSON export of a conversation, whose messages are a flat list or a tree."""
 
 from typing import Any
 
@@ -23,7 +23,8 @@ class _Message(msgspec.Struct, rename="camel"):
     model: str | None = None
     text: str | None = None
     content: Any = None
-    """The steps of an agent's answer. If it has any, `text` is blank or repeats them."""
+    """The steps of an agent's answer, such as text and tool calls. If there are any, `text` is
+    blank or repeats them."""
     error: bool | None = None
     user: str | None = None
     files: Any = None
@@ -32,20 +33,21 @@ class _Message(msgspec.Struct, rename="camel"):
 
 
 def is_record(record: dict[str, Any]) -> bool:
-    """Whether the object is such an export."""
+    """Whether the object is a conversation exported by LibreChat."""
     messages = record.get("messages")
     first = object_or_empty(messages[0]) if isinstance(messages, list) and messages else {}
     return "messagesTree" in record or {"isCreatedByUser", "messageId"} <= first.keys()
 
 
 def read(record: dict[str, Any]) -> Transcript:
-    """The export does not say which branch was shown, so the newest one is active."""
+    """Read a LibreChat conversation with all its branches. The export does not record which branch
+    was shown, so the newest branch becomes the active one."""
     transcript = Transcript(title=string_or_empty(record.get("title")))
     transcript.id = string_or_empty(record.get("conversationId"))
     options = object_or_empty(record.get("options"))
     transcript.instructions = string_or_empty(options.get("promptPrefix"))
     found = msgspec.convert(record.get("messagesTree") or record.get("messages"), list[_Message])
-    for message in found:  # The list grows by the nested messages.
+    for message in found:  # Children are appended to the list, so the loop visits them too.
         for child in msgspec.convert(message.children or [], list[_Message]):
             found.append(msgspec.structs.replace(child, parent_message_id=message.message_id))
     if user := next((message.user for message in found if message.user), None):
@@ -68,7 +70,7 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
         return
     for part in filter(None, objects(message.content) or [{"type": "text", "text": message.text}]):
         kind = string_or_empty(part.get("type"))
-        value = part.get(kind)  # A part has its value under the name of its type.
+        value = part.get(kind)  # The value is in a field named after the part's type.
         if kind in ("text", "think"):
             text = string_or_empty(object_or_empty(value).get("value", value))
             transcript.add_text(role, text, "text" if kind == "text" else "reasoning")
@@ -82,7 +84,8 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
 
 
 def _add_call(transcript: Transcript, given: dict[str, Any]) -> None:
-    """A call has its result with it. OpenAI's assistants nest both under the call's type."""
+    """Add a tool call and its result, which LibreChat stores in one object. For OpenAI's
+    assistants, both are nested in a field named after the call's type."""
     kind = string_or_empty(given.get("type"))
     call = given | object_or_empty(given.get(kind))
     name, call_id = string_or_empty(call.get("name")) or kind, string_or_empty(call.get("id"))

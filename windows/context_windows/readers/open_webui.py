@@ -1,7 +1,7 @@
-"""Reads a chat of Open WebUI's export, which has all branches as a tree of messages by id.
+"""Reads a chat from an Open WebUI export, which stores all branches as a tree of messages.
 
-Newer answers have their steps as items of OpenAI's Responses API. Older ones have reasoning and
-tool calls only as `<details>` elements in their text.
+Newer assistant messages list their steps as items of OpenAI's Responses API. Older messages embed
+reasoning and tool calls in their text, as HTML `<details>` elements.
 """
 
 import html
@@ -51,13 +51,14 @@ class _Chat(msgspec.Struct):
 
 
 def is_record(record: dict[str, Any]) -> bool:
-    """Whether the object is a chat, with or without the fields of the export around it."""
+    """Whether the object is an Open WebUI chat, either bare or wrapped in the export's `chat`
+    field."""
     history = object_or_empty(record.get("chat", record)).get("history")
     return isinstance(object_or_empty(history).get("messages"), dict)
 
 
 def read(record: dict[str, Any]) -> Transcript:
-    """Read an element of the export. Its `user_id` stays in the metadata."""
+    """Read one chat of an Open WebUI export. The chat's `user_id` is kept as metadata."""
     chat = msgspec.convert(record.get("chat", record), _Chat)
     created_at = timestamp(msgspec.convert(record.get("created_at"), float | str | None))
     transcript = Transcript(title=chat.title, created_at=created_at, user_id=record.get("user_id"))
@@ -123,7 +124,8 @@ def _add_text_with_steps(transcript: Transcript, content: str) -> None:
 
 
 def _attribute(value: str) -> str:
-    """Arguments and results are JSON, often a string of it, escaped for HTML."""
+    """Decode an HTML attribute that contains a tool's arguments or result. The value is
+    HTML-escaped JSON; if that JSON is a string, as it often is, the string is returned."""
     text = html.unescape(value)
     with suppress(msgspec.DecodeError, RecursionError):
         return msgspec.json.decode(text, type=str)

@@ -1,4 +1,4 @@
-"""Reads a session of the coding agent pi: a file of ~/.pi/agent/sessions, with one entry a line."""
+"""Reads a session of the coding agent pi: a JSON Lines file in ~/.pi/agent/sessions."""
 
 from typing import Any
 
@@ -15,7 +15,8 @@ _USAGE_NAMES = {
     "cacheRead": "cache_read_input_tokens",
     "cacheWrite": "cache_creation_input_tokens",
 }
-"""pi counts as Anthropic does: the input is without the cache."""
+"""Maps pi's usage fields to Anthropic's, because both exclude cached tokens from the input
+count."""
 
 
 class _Message(msgspec.Struct, rename="camel"):
@@ -40,19 +41,23 @@ class _Entry(msgspec.Struct, rename="camel"):
 
 
 def is_line(line: dict[str, Any]) -> bool:
-    """Whether the line is the header of a session."""
+    """Whether the line is the header of a pi session."""
     return line.get("type") == "session"
 
 
 def read(entries: list[dict[str, Any]]) -> Transcript:
-    """Source: badlogic/pi-mono, packages/coding-agent/docs/session.md."""
+    """Read the entries of a pi session, header first. Raises `InvalidRecord` if there are
+    unsupported entries but no messages.
+
+    The format is described in badlogic/pi-mono, packages/coding-agent/docs/session.md.
+    """
     header, *others = msgspec.convert(entries, list[_Entry])
     transcript = Transcript(created_at=timestamp(header.timestamp))
     transcript.id = header.id
     ends: dict[Any, Position] = {None: Position()}
-    starts: dict[str | int | None, int] = {}  # The first version has line numbers in place of ids.
+    starts: dict[str | int | None, int] = {}  # Format version 1 uses line numbers instead of ids.
     for number, entry in enumerate(others, 1):
-        if entry.id:  # An entry whose parent's line is broken follows the entry before it.
+        if entry.id:  # If the parent's line was corrupt, the entry follows the previous entry.
             transcript.go_to(ends.get(entry.parent_id, transcript.position))
         starts[entry.id or number] = transcript.position.seq
         _add_entry(transcript, entry, starts)

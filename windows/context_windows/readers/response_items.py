@@ -1,4 +1,4 @@
-"""Reads the items of OpenAI's Responses API, which Codex and Open WebUI have in their logs."""
+"""Reads the items of OpenAI's Responses API, which appear in the logs of Codex and Open WebUI."""
 
 from typing import Any
 
@@ -11,7 +11,8 @@ RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_outpu
 
 
 def add_to_answer(transcript: Transcript, item: dict[str, Any]) -> None:
-    """Add a call, reasoning, or a message of the model."""
+    """Add an item that the model produced to the transcript: a tool call, reasoning or a
+    message."""
     if (kind := item.get("type")) in CALLS:
         given = item.get("input", item.get("action"))
         arguments = arguments_value(item["arguments"]) if "arguments" in item else given
@@ -27,7 +28,7 @@ def add_to_answer(transcript: Transcript, item: dict[str, Any]) -> None:
 
 
 def output(transcript: Transcript, item: dict[str, Any]) -> str:
-    """The text of a result."""
+    """Return the output of a tool result item as text. Structured output is serialized as JSON."""
     value = item.get("output", item.get("tools"))
     blocks = objects(value)
     if blocks and all(str(block.get("type")).startswith("input_") for block in blocks):
@@ -36,7 +37,8 @@ def output(transcript: Transcript, item: dict[str, Any]) -> str:
 
 
 def texts(transcript: Transcript, content: Any) -> list[str]:
-    """The text of each block, with a note in place of an image."""
+    """Return the text of each content block. An image becomes a placeholder, and unknown blocks are
+    counted in the transcript's `left_out`."""
     found = [content] if isinstance(content, str) else []
     for block in objects(content):
         if "text" in block:

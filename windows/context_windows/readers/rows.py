@@ -1,8 +1,8 @@
-"""Makes messages of the rows of a table, whose columns have the names that an app gave them.
+"""Converts table rows to messages, recognizing the column names that apps commonly use.
 
-A node sends the fields of a message that it does not know to the model, because providers add new
-ones. In a file they are more often columns, such as an IP address. So an import keeps only the
-fields of the message's format, and moves all others to its metadata.
+The server passes a message's unknown fields on to the model, because providers keep adding fields.
+In a file, however, an unknown field is more likely a database column, such as an IP address. So an
+import keeps only the fields that the message's format defines, and moves the rest to its metadata.
 """
 
 import re
@@ -27,7 +27,8 @@ from context_windows.preparation.new_messages import MessageBody
 from context_windows.readers.chat_apps import read_sharegpt
 from context_windows.readers.transcripts import timestamp
 
-# The names of columns, the best first. Case and underscores do not count, so `chatId` is `chat_id`.
+# Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
+# matches `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
 USER_IDS = ("user_id", "owner_id", "customer_id")
 TIMES = (
@@ -50,31 +51,37 @@ _STORE_FIELDS = frozenset(MessageBody.__struct_fields__)
 _COMMON_FIELDS = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
 
 _SDK_MESSAGE_COLUMNS = ("message", "message_data")
-"""The column with an SDK's message, in the tables of LangChain and of OpenAI's Agents SDK."""
+"""The columns in which LangChain and OpenAI's Agents SDK store a whole message as JSON."""
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
 _METADATA_BYTES_MAX = 16 * 1024
-"""What a node takes by default."""
+"""The server's default limit on the size of a metadata object, as JSON."""
 
 
 class InvalidRecord(Exception):
-    """A value is no conversation. The message says why."""
+    """A record of a file cannot be read as a conversation. The error message explains why."""
 
 
 class RowReader:
-    """Reads the messages of one conversation, in order. `roles` adds lowercase names to `ROLES`."""
+    """Converts the rows of one conversation to messages. `roles` maps additional speaker names, in
+    lowercase, to roles; it extends and overrides `ROLES`."""
 
     def __init__(self, roles: Mapping[str, str]) -> None:
         self.notes: Counter[str] = Counter()
-        """How messages were interpreted, counted by a plural noun."""
+        """Counts of how the rows were interpreted, to report to the user. Each key is a plural
+        phrase, such as "Times without a zone, read as UTC"."""
         self.left_out: Counter[str] = Counter()
         self._roles = {**ROLES, **roles}
         self._user: dict[str, Any] = {}
-        """The columns such as `user_id` in the rows of the role `user`."""
+        """The user id columns, such as `user_id`, found so far in rows with the role `user`."""
 
     def read(self, rows: list[dict[str, Any]], chat: Mapping[str, Any]) -> list[dict[str, Any]]:
-        """The messages for an append. One without a time has that of the message before it, or of
-        its `chat`. Raises `InvalidRecord`."""
+        """Convert the rows to messages that can be appended, or raise `InvalidRecord`.
+
+        `chat` contains the conversation's own fields. A message without a time inherits the
+        previous message's time; the first message inherits the chat's time, or else the first time
+        found.
+        """
         messages = []
         times: list[str] = []
         for number, row in enumerate(rows, 1):
@@ -103,9 +110,12 @@ class RowReader:
         return messages
 
     def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:
-        """The field for the metadata of a `chat` that names no user, if its rows name one. Lists
-        and erasures find a user's chats only by the metadata of their contexts. Raises
-        `InvalidRecord` if the chat names another user than its rows."""
+        """Return the user id that was found in the rows, as a field for the context's metadata. The
+        result is empty if the rows name no user, or if the `chat` already does.
+
+        Listing and erasing a user's chats rely on the context's metadata alone. Raises
+        `InvalidRecord` if the chat and its rows name different users.
+        """
         self._check_user(chat)
         if column(chat, USER_IDS) or not (name := column(self._user, USER_IDS)):
             return {}
@@ -113,7 +123,8 @@ class RowReader:
         return {name: self._user[name]}
 
     def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Messages of ShareGPT as rows for `read`. Its speakers may be the people of a story."""
+        """Convert ShareGPT messages to rows for `read`. Unknown speakers, such as the characters of
+        a story, are read as the user and counted in `notes`."""
         roles = [self._roles.get(str(row.get("from")).lower()) for row in rows]
         pairs = zip(rows, roles, strict=True)
         rows = [{**row, "from": role} if role else row for row, role in pairs]
@@ -128,20 +139,20 @@ class RowReader:
         time = self._take_time(row)
         name = column(row, _SDK_MESSAGE_COLUMNS)
         sdk_message = row.get(name)
-        if not column(row, SPEAKERS):  # With a role, JSON in a text is what somebody wrote.
+        if not column(row, SPEAKERS):  # If the row has a speaker, any JSON is just its text.
             sdk_message = _decoded(sdk_message)
         if isinstance(sdk_message, dict) and _format(sdk_message):
             del row[name]
             row, others = _without_nulls(sdk_message), row
             time = time or self._take_time(row)
         self._take_role(row)
-        if row.get("role", "user") == "user":  # An answer may have the id of a bot.
+        if row.get("role", "user") == "user":  # Other rows may contain a bot's id instead.
             self._note_user(given)
         if "role" in row:
             if "parts" not in row:
                 self._rename(row, column(row, TEXTS), "content")
             if row.keys() & {"content", "parts"} and row.get("type", "message") != "message":
-                others["type"] = row.pop("type")  # a column, which would decide the format
+                others["type"] = row.pop("type")  # It would be mistaken for an SDK's item type.
         for name in CALL_FIELDS:
             self._rename(row, column(row, [name]), name)
         row |= {name: _decoded(row[name]) for name in STRUCTURED_FIELDS if name in row}
@@ -180,7 +191,9 @@ class RowReader:
         return {"inserted_at": time}
 
     def _take_role(self, row: dict[str, Any]) -> None:
-        """A column `sender` may have a person's name, and `type` the role."""
+        """Find the column that names the speaker, and replace it with a standard `role`. Columns
+        with a known role as their value are preferred, because `sender` may contain a person's name
+        while `type` contains the role. Raises `InvalidRecord` for an unknown role."""
         name = column(row, ["role"])
         if not name:
             known = {key: 1 for key in row if str(row[key]).lower() in self._roles}
@@ -208,9 +221,10 @@ class RowReader:
             row[new] = row.pop(old)
 
     def _with_metadata(self, row: dict[str, Any], others: dict[str, Any]) -> dict[str, Any]:
-        """The message with `others`, and the fields that its format lacks, in its metadata."""
+        """Return the row as a message. The fields that its format does not define are moved to the
+        message's metadata, together with `others`."""
         format = recognise(row)
-        # With an id, a message in the store's own shape looks like one of the AI SDK.
+        # A message in the store's own format is recognized as the AI SDK's if it has an id.
         known = _STORE_FIELDS if format in (PARTS, "ai-sdk") else _COMMON_FIELDS
         known = known | format_fields(row, format)
         message = {name: value for name, value in row.items() if name in known}
@@ -227,14 +241,16 @@ class RowReader:
 
 
 def column(row: Mapping[str, Any], names: Iterable[str]) -> str:
-    """The row's spelling of the first of these names that it has a value for; empty if none."""
+    """Find the first of `names` that has a non-null value in the row, ignoring case and
+    underscores. Returns the name as the row spells it, or an empty string if there is no match."""
     spellings = {_folded(name): name for name, value in row.items() if value is not None}
     return next((spellings[name] for name in map(_folded, names) if name in spellings), "")
 
 
 def other_user(one: Mapping[str, Any], other: Mapping[str, Any]) -> str:
-    """How two rows or metadata objects name different users, for an error; empty if they do not.
-    The number 42 and the text "42" are one user, because CSV has only texts."""
+    """Compare the user ids of two rows or metadata objects. Returns a description of the conflict
+    for an error message, or an empty string if there is none. The number 42 equals the string "42"
+    here, because CSV has only strings."""
     for each in USER_IDS if one else ():
         name, other_name = column(one, [each]), column(other, [each])
         if name and other_name and str(one[name]) != str(other[other_name]):
@@ -243,7 +259,9 @@ def other_user(one: Mapping[str, Any], other: Mapping[str, Any]) -> str:
 
 
 def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[str]:
-    """Add fields to the metadata of a message or a context. Returns those that do not fit."""
+    """Add `fields` to the metadata of `owner`, which is a message or a context's settings. Returns
+    counts of the fields that were dropped because they are too large or conflict with an existing
+    value."""
     left_out: Counter[str] = Counter()
     for name, value in fields.items():
         metadata = owner.get("metadata", {})
@@ -265,12 +283,13 @@ def _folded(name: str) -> str:
 
 
 def _without_nulls(row: dict[str, Any]) -> dict[str, Any]:
-    """A message with calls keeps its `content` of null, as OpenAI writes it."""
+    """Copy the row without its null fields. A null `content` is kept, because OpenAI's messages
+    with tool calls have one."""
     return {name: value for name, value in row.items() if value is not None or name == "content"}
 
 
 def _decoded(value: Any) -> Any:
-    """The value of a text column that holds JSON. Any other value as it is."""
+    """Decode `value` if it is a string of valid JSON; otherwise return it unchanged."""
     if isinstance(value, str):
         with suppress(msgspec.DecodeError, RecursionError):
             return msgspec.json.decode(value)
@@ -285,13 +304,16 @@ def _format(message: dict[str, Any]) -> str:
 
 
 def _is_unknown_speaker(row: dict[str, Any]) -> bool:
-    """Whether the `type` of a row without a role names who wrote its text. Taken for an item of
-    OpenAI's Responses API, which may have any type, the text would reach no model."""
+    """Whether the `type` of a row without a role should be read as its speaker. Otherwise the row
+    would pass as an item of OpenAI's Responses API, which allows any type, and its text would never
+    reach a model."""
     return _format(row) == "openai-responses" and isinstance(row.get(column(row, TEXTS)), str)
 
 
 def _timestamp(value: Any) -> str | None:
-    """A number below 1e8, which is 1973, is rather a duration or a date such as 20240501."""
+    """Convert a column's value to an RFC 3339 timestamp; None if it is not a time. Numbers below
+    1e8 (the year 1973) are rejected, as they are more likely durations or dates such as
+    20240501."""
     if isinstance(value, str):
         value = _decoded(value.removesuffix("UTC").strip())
     is_time = isinstance(value, str) or (type(value) in (int, float) and value >= 1e8)

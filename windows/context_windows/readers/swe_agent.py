@@ -1,4 +1,4 @@
-"""Reads a trajectory of SWE-agent: a .traj file, whose `history` has the model's messages."""
+"""Reads a SWE-agent trajectory: a .traj file whose `history` lists the conversation's messages."""
 
 from typing import Any
 
@@ -34,15 +34,15 @@ class _Trajectory(msgspec.Struct):
 
 
 def is_record(record: dict[str, Any]) -> bool:
-    """Whether the object is a trajectory."""
+    """Whether the object is a SWE-agent trajectory."""
     history = record.get("history")
     first = history[0] if isinstance(history, list) and history else None
     return isinstance(first, dict) and {"role", "agent"} <= first.keys()
 
 
 def read(record: dict[str, Any]) -> Transcript:
-    """Read the messages of the main agent. Only the task counts as typed: later messages in the
-    user's role are the output of commands."""
+    """Read the main agent's messages from a SWE-agent trajectory. Only the task counts as typed by
+    the user. Later user messages are command output, and are marked with `typed: false`."""
     history = msgspec.convert(record, _Trajectory).history
     transcript, has_answered = Transcript(), False
     for message in history:

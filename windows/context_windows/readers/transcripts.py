@@ -1,4 +1,5 @@
-"""What the readers of all apps share: a builder of messages, and a walk through a tree of them."""
+"""Helpers shared by the readers of all apps: `Transcript` builds a conversation's messages, and
+`walk` traverses a tree of messages."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -14,24 +15,28 @@ from context_windows.messages.shapes import Part, object_or_empty
 
 
 class Position(NamedTuple):
-    """The end of a branch: its last message, counted from 1, and its calls that wait."""
+    """The end of a branch of a conversation, saved so that a reader can continue from there
+    later."""
 
     seq: int = 0
+    """The sequence number of the branch's last message, counted from 1; 0 for an empty branch."""
     waiting: tuple[Part, ...] = ()
+    """The branch's tool calls that have no result yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class AppCompaction:
-    """A point where the app that wrote the log shortened its own history."""
+    """A point in a log where the app shortened its own history, usually by summarizing it."""
 
     after_seq: int
-    """The last message before the compaction."""
+    """The sequence number of the last message before the compaction."""
     replacement: list[dict[str, Any]]
-    """The app's history right afterwards: its summary and the messages that it kept."""
+    """The app's history right after the compaction: its summary and the messages that it kept."""
 
 
 class Result(NamedTuple):
-    """The result of a tool call, which a log may have far from the call."""
+    """A tool result that is held until its tool call is added, because a log may record the two far
+    apart."""
 
     output: str
     time: str | None = None
@@ -39,22 +44,24 @@ class Result(NamedTuple):
 
 
 class Transcript:
-    """Builds the messages of one conversation, in the store's own shape, from a chat log in which
-    calls and results may have no ids."""
+    """Builds the messages of one conversation from an app's log, in the store's message format.
+    Tool calls without an id are given one, and are paired with their results in order."""
 
     def __init__(self, **metadata: Any) -> None:
         self.metadata = _without_blanks(metadata)
-        """Of the context."""
+        """The metadata of the whole conversation, such as its title."""
         self.id: str | None = None
-        """The app's id of the conversation."""
+        """The id that the app gave the conversation, if any."""
         self.instructions = ""
-        """The app's system prompt, if the log has it apart from the messages."""
+        """The app's system prompt, if the log records it separately from the messages."""
         self.compactions: list[AppCompaction] = []
         self.notes: Counter[str] = Counter()
-        """How the log was interpreted, counted by a plural noun."""
+        """Counts of how the log was interpreted, to report to the user. Each key is a plural
+        phrase, such as "Repeated lines, read once"."""
         self.messages: list[dict[str, Any]] = []
         self.left_out: Counter[str] = Counter()
-        """What the log has and the messages do not, counted by a plural noun."""
+        """Counts of the content that could not be imported, to report to the user. Each key is a
+        plural phrase, such as "results without a call"."""
         self._message_metadata: dict[str, Any] = {}
         self._time = metadata.get("created_at")
         self._is_message_open = False
@@ -64,11 +71,11 @@ class Transcript:
 
     @property
     def position(self) -> Position:
-        """The end of the branch that the next message continues."""
+        """The end of the current branch, where the next message will be added."""
         return Position(self._head_seq, tuple(self._waiting))
 
     def go_to(self, position: Position) -> None:
-        """Continue at an earlier `position`."""
+        """Return to an earlier `position`, so that the next message is added after it."""
         self._head_seq, self._waiting = position.seq, list(position.waiting)
 
     @property
@@ -76,14 +83,17 @@ class Transcript:
         return bool(self._waiting)
 
     def begin(self, time: str | None = None, **metadata: Any) -> None:
-        """Begin a message of the log. It becomes several if it has results, and none if empty.
-        Without a time it has that of the message before."""
+        """Start the next message of the log; the following `add_` calls supply its content.
+
+        The message is split wherever the role changes, as at a tool result, and is not created if
+        nothing is added. Without a `time`, the previous message's time is used.
+        """
         self._time = time or self._time
         self._message_metadata = _without_blanks(metadata)
         self._is_message_open = False
 
     def add_text(self, role: str, text: str, part_type: str = "text") -> None:
-        """Add text or reasoning, unless it is blank."""
+        """Add text or reasoning to the current message. Blank text is ignored."""
         if text.strip():
             self._add(role, {"type": part_type, "text": text})
 
@@ -101,8 +111,11 @@ class Transcript:
     def add_result(
         self, name: str, output: str, call_id: str | None = None, *, is_error: bool = False
     ) -> None:
-        """Add the result of the call with this id, or of the first one that waits. Apps also run
-        tools that no model called: those get a call without arguments."""
+        """Add the result of the tool call `call_id`, or else of the oldest unanswered call.
+
+        Apps also run tools that no model called. So if no call is unanswered, a call of `name`
+        without arguments is added first.
+        """
         if not self._waiting:
             self.add_call(name, {}, call_id)
         ids = [call["tool_call_id"] for call in self._waiting]
@@ -111,8 +124,8 @@ class Transcript:
         self._add("tool", {**result, "is_error": True} if is_error else result)
 
     def add_results(self, results: Mapping[str, list[Result]]) -> None:
-        """Add the results of the waiting calls, and remove them from `results`, which has them by
-        the id of the call."""
+        """Add a result for each unanswered tool call that has one in `results`, which is keyed by
+        call id. The results that are used are removed from their lists."""
         for call in tuple(self._waiting):
             if found := results.get(call["tool_call_id"]):
                 output, time, is_error = found.pop(0)
@@ -120,7 +133,9 @@ class Transcript:
                 self.add_result(call["name"], output, call["tool_call_id"], is_error=is_error)
 
     def set_usage(self, after_seq: int, usage: Mapping[str, Any], model: str | None) -> None:
-        """Give the provider's counts to the answer that follows the message `after_seq`."""
+        """Attach the provider's token usage to the assistant message with the sequence number
+        `after_seq + 1`. If there is no such message, or it already has a usage, the usage is
+        counted in `left_out` instead."""
         if not any(read_usage(usage)):
             return
         answer = self.messages[after_seq] if after_seq < len(self.messages) else {}
@@ -130,8 +145,9 @@ class Transcript:
             self.left_out["token counts of model calls without a readable answer"] += 1
 
     def add_compaction(self, replacement: list[dict[str, Any]], summary: str = "") -> None:
-        """Record that the app replaced its history here. A `summary` is kept as a hidden message,
-        because a model that gets the full history does not need it."""
+        """Record that the app replaced its history with `replacement` at this point. A `summary` is
+        stored as a hidden message, because a model that receives the full history does not need
+        it."""
         self.compactions.append(AppCompaction(self._head_seq, replacement))
         self.notes["Compactions by the app, whose earlier messages are kept in full"] += 1
         if summary.strip():
@@ -140,12 +156,14 @@ class Transcript:
             self.messages[-1]["hidden"] = True
 
     def summary_message(self, text: str) -> dict[str, Any]:
-        """A message for the `replacement` of a compaction."""
+        """Build a user message that contains an app's summary, for use in the `replacement` of
+        `add_compaction`. The message is not added to the transcript."""
         message = {"role": "user", "parts": [{"type": "text", "text": text}]}
         return message | _without_blanks({"metadata": {"typed": False}, "inserted_at": self._time})
 
     def branch(self, after_seq: int = 0) -> list[dict[str, Any]]:
-        """Copies of the current branch's messages after `after_seq`, without hidden ones."""
+        """Return copies of the current branch's messages after the sequence number `after_seq`,
+        oldest first. Hidden messages are skipped."""
         found, seq = [], self._head_seq
         while seq > after_seq:
             found.append(message := dict(self.messages[seq - 1]))
@@ -153,7 +171,8 @@ class Transcript:
         return [message for message in reversed(found) if not message.get("hidden")]
 
     def missing_file(self, name: str) -> str:
-        """The note in place of a file that the log only names."""
+        """Return placeholder text for a file that is not imported, and count the file in
+        `left_out`."""
         self.left_out["files (a note stands in their place)"] += 1
         return f"[file not imported: {name}]"
 
@@ -174,7 +193,8 @@ def _without_blanks(metadata: dict[str, Any]) -> dict[str, Any]:
 
 
 def timestamp(time: float | str | None) -> str | None:
-    """RFC 3339; None if it is no time. Some exports have milliseconds among the seconds."""
+    """Convert a date string or a Unix time to an RFC 3339 timestamp in UTC; None if the value is
+    invalid. Numbers above 1e11 are read as milliseconds, because some exports mix both units."""
     with suppress(ValueError):
         time = min(unix_s(time), 1e11) if isinstance(time, str) else time
     if isinstance(time, str) or not time or not 0 < time <= 1e14:
@@ -189,8 +209,12 @@ def walk(
     times: Mapping[str, str | None],
     leaf: str | None,
 ) -> Iterator[str]:
-    """The keys of a tree, the oldest first but each after its parent, so that a later export
-    begins alike. The transcript is at the parent of each key, and in the end at `leaf`."""
+    """Yield the keys of a tree of messages, so that the caller can add each to the `transcript`.
+
+    Keys come oldest first, but never before their parent, so a later export of the same chat starts
+    with the same messages. Before each key is yielded, the transcript is moved to that key's
+    parent. At the end it is moved to `leaf`, the last message of the active branch.
+    """
     children: dict[str | None, list[tuple[str, int, str]]] = {}
     for number, (key, parent) in enumerate(parents.items()):
         entry = times.get(key) or "", number, key
@@ -211,12 +235,14 @@ def walk(
 
 
 def newest_leaf(parents: Mapping[str, str | None], times: Mapping[str, str | None]) -> str | None:
-    """The key without children that has the latest time; among equals, the last one."""
+    """Return the key of the newest message that has no children, or None if there is none. If times
+    are equal, the last key wins."""
     inner = set(parents.values())
     leaves = [key for key in reversed(list(parents)) if key not in inner]
     return max(leaves, key=lambda key: times.get(key) or "", default=None)
 
 
 def objects(value: Any) -> list[dict[str, Any]]:
-    """The items of a list, each as an object. Any other value has none."""
+    """Return a JSON array as a list of dictionaries, with `{}` for each element that is not an
+    object. Returns an empty list if `value` is not an array."""
     return [object_or_empty(item) for item in value] if isinstance(value, list) else []

@@ -36,11 +36,12 @@ from context_windows.replay.scores import replay
 
 SAMPLE_CALLS = 3_000
 JOBS_MAX = 8
-"""Of the default. Each process holds a whole conversation."""
+"""Upper limit on the default number of worker processes. Each process holds a whole conversation in
+memory."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Those that `run` reads."""
+    """Add the options of `context-windows replay`, which `run` reads, to the parser."""
     parser.description, parser.formatter_class = __doc__, argparse.RawDescriptionHelpFormatter
 
     def add(name: str, metavar: str, help: str, **more: Any) -> None:
@@ -71,7 +72,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Print the tables, and write the plot. Raises `WindowError`."""
+    """Run the replay, print the result and write the plot. Raises `WindowError` for invalid options
+    or unusable files."""
     if min(options.min_calls, options.sample, options.jobs) < 1:
         raise InvalidInputError("--min-calls, --sample and --jobs take a number of at least 1.")
     comparison = _comparison(options)
@@ -114,16 +116,18 @@ def run(options: argparse.Namespace) -> None:
 
 
 class _Comparison(NamedTuple):
-    """What is done with each conversation. It is sent to other processes."""
+    """The options for replaying each conversation. It is pickled and sent to the worker
+    processes."""
 
     prices: Prices
     budgets: list[int]
     policies: Mapping[str, Any]
-    """By the name of their row."""
+    """The policies to compare, keyed by their row's label in the report."""
     tokens_min: int
 
     def outcome(self, chosen: Chosen) -> Result | str | None:
-        """The result, or why the conversation is left out. None if it has too few tokens."""
+        """Replay one conversation. Returns its result, an error message if it cannot be replayed,
+        or None if it has too few tokens or no model calls."""
         try:
             return self._result(chosen)
         except WindowError as error:
@@ -142,10 +146,10 @@ class _Comparison(NamedTuple):
         )
 
     def _result(self, chosen: Chosen) -> Result | None:
-        # With a usage, the instructions and the tools count as the app's own prompt.
+        # Recorded usage already covers the instructions and tools (`Recording.prompt_tokens`).
         has_usage = any(message.get("usage") for message in chosen.chat.messages)
         config, policy = {} if has_usage else chosen.chat.config, next(iter(self.policies.values()))
-        # The rivals share the counts of the first policy, unless that one compresses results.
+        # The rival methods reuse the first policy's token counts, unless it compresses results.
         if self.settings(policy, self.budgets[0], config).plan.strategy.compress:
             policy = "last_n"
         settings = self.settings(policy, self.budgets[0], config)
@@ -165,7 +169,8 @@ class _Comparison(NamedTuple):
 
 
 def _comparison(options: argparse.Namespace) -> _Comparison:
-    """Raises `WindowError` for invalid options, before a long read."""
+    """Validate the options and build the comparison. Raises `WindowError` for invalid options, so
+    that the command fails before it spends time reading files."""
     policies = {}
     for given in options.policy or [Arguments().policy]:
         try:
@@ -184,7 +189,8 @@ def _comparison(options: argparse.Namespace) -> _Comparison:
 def _outcomes(
     comparison: _Comparison, sample: Iterable[Chosen], jobs: int
 ) -> Iterator[Result | str | None]:
-    """In order. Only a few conversations are in memory at a time."""
+    """Replay the conversations in up to `jobs` processes, and yield their outcomes in order. Only a
+    few conversations per process are in memory at a time."""
     rest = iter(sample)
     first = [*islice(rest, 2)]
     if jobs == 1 or len(first) < 2:

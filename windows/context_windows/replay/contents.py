@@ -1,7 +1,7 @@
-"""What a model can read in a window, and what that costs.
+"""Tracks the text that a model can read in a window, and the window's size in tokens.
 
-A window is judged by its text, so a message that another one quotes word for word counts as kept.
-Each distinct message is decoded once, however many windows have it.
+Windows are compared by their text, so a dropped message counts as kept if another message quotes it
+word for word. Each distinct message is decoded only once, however many windows contain it.
 """
 
 import re
@@ -25,28 +25,31 @@ from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, Item, MessageI
 _SPEAKERS = {"tool": "user", "developer": "system"}
 
 _OUTPUT = re.compile(r"\s*(<(returncode|output|warning|tool_|function_)|observation:)", re.I)
-"""An agent without tool calls gets the output of its commands as a user's message that begins
-so."""
+"""Matches the start of command output. Agents that do not use tool calls receive such output as a
+user message."""
 
 
 class Content(NamedTuple):
-    """One item of a window."""
+    """The decoded content and the size of one message in a window."""
 
     digest: bytes
     tokens: int
     size_bytes: int
     pieces: Sequence[Piece]
     text: str
-    """All its strings, normalized."""
+    """All strings of the message, joined and `normalized` for searching."""
     typed: int
-    """The user's messages that it has word for word: one bit for each."""
+    """A bit mask of the user's typed messages that this message contains word for word. Bit n
+    stands for entry n of `Contents.typed`."""
     calls: frozenset[str]
+    """The ids of the tool calls in the message."""
     results: frozenset[str]
-    """Both are ids of calls."""
+    """The ids of the tool calls whose results are in the message."""
 
 
 class Contents:
-    """Reads the items of all windows of one conversation."""
+    """Decodes window messages into `Content`, with a cache that all windows of one conversation
+    share."""
 
     def __init__(self, history: Sequence[Item], settings: Settings) -> None:
         self._settings = settings
@@ -55,10 +58,11 @@ class Contents:
         users = [item for item in history if item.is_question()]
         texts = {item: _typed_texts(msgspec.json.decode(item.body)) for item in users}
         self.typed = {item: found for item, found in texts.items() if found}
-        """The texts of each message that the user has typed, in the order of their bits."""
+        """The normalized text parts of each message that the user typed. The order of the entries
+        defines the bits of `Content.typed`."""
 
     def of(self, item: Item) -> Content:
-        """The content of any item."""
+        """Return the content of a window's message, decoding the message on first use."""
         if item not in self._by_item:
             key = item.role, item.parts_json()
             if key not in self._known:
@@ -67,13 +71,14 @@ class Contents:
         return self._by_item[item]
 
     def is_typed(self, item: Item) -> bool:
-        """Whether the item is a message that the user has typed."""
+        """Whether the item is a message that the user typed, rather than one that the app
+        generated."""
         return item.is_question() and bool(_typed_texts(msgspec.json.decode(item.body)))
 
     def _read(self, item: Item, json: bytes) -> Content:
         message, settings = msgspec.json.decode(item.body), self._settings
         pieces, size = to_pieces(message), item.tokens
-        if type(item) is not MessageItem or item.cleared:  # Their own sizes may be upper bounds.
+        if type(item) is not MessageItem or item.cleared:  # `item.tokens` may be an upper bound.
             counts = tokens.count_parts(settings.tokenizer, message["parts"], settings.model)
             size = MESSAGE_OVERHEAD_TOKENS + sum(counts)
         text = normalized(" ".join(strings([[each.text, each.value] for each in pieces])))
@@ -90,17 +95,20 @@ class Contents:
 
 
 class View:
-    """The request for a window. While the window only grows, the next view is this one, updated."""
+    """A window as the model and its prompt cache see it: searchable text, tool calls and cacheable
+    prefixes. While the window only grows, the same view is updated instead of being rebuilt."""
 
     def __init__(self, contents: Contents, preamble_tokens: int = 0) -> None:
-        """The instructions and the tools of the settings have `preamble_tokens`."""
+        """Create an empty view. `preamble_tokens` is the size of the instructions and the tool
+        definitions that precede the messages in each request."""
         self._contents, self._preamble_tokens = contents, preamble_tokens
         self._items: list[Item] = []
         self._messages: list[Content] = []
         self._turns: list[_Turn] = []
         self.prefixes = Prefixes()
         self.tokens = self.typed = 0
-        """As in `Item` and in `Content`."""
+        """`tokens` is the total size of the window's messages. `typed` is a bit mask of the user's
+        typed messages that the window contains (see `Content.typed`)."""
         self.calls: set[str] = set()
         self.results: set[str] = set()
         if preamble_tokens:
@@ -108,7 +116,8 @@ class View:
             self._turns.append(_Turn("system", 0, 1))
 
     def moved_to(self, window: Sequence[Item]) -> "View":
-        """The view of the next window."""
+        """Return a view of `window`: this view, updated in place, if `window` only adds messages at
+        the end, and a new view otherwise."""
         items, view = list(window), self
         if items[: len(self._items)] != self._items:
             view = View(self._contents, self._preamble_tokens)
@@ -117,14 +126,15 @@ class View:
         return view
 
     def find(self, text: str) -> Content | None:
-        """The newest message that has this normalized text."""
+        """Return the window's newest message that contains the `normalized` text, or None."""
         for message in reversed(self._messages):
             if text in message.text:
                 return message
         return None
 
     def breakpoints(self, provider: str) -> list[int]:
-        """The blocks that `formats.writing.cache_breakpoints` marks, ascending."""
+        """Return the indexes of the content blocks that get a cache breakpoint, in ascending order.
+        This mirrors the rules of `formats.writing.cache_breakpoints`."""
         turns = self._turns
         start = 1 if turns and turns[0].speaker == "system" else 0
         chosen = turns[:start]
@@ -146,7 +156,7 @@ class View:
         self.typed |= message.typed
         self.calls |= message.calls
         self.results |= message.results
-        for _ in message.pieces[1:]:  # Only the last block of a message can have a mark.
+        for _ in message.pieces[1:]:  # Only a message's last block can have a cache breakpoint.
             self.prefixes.add(b"", 0)
         self.prefixes.add(message.digest, message.tokens)
         speaker = _SPEAKERS.get(item.role, item.role)
@@ -156,12 +166,12 @@ class View:
 
 
 class _Turn(NamedTuple):
-    """Consecutive items of one speaker, which are one message in a request."""
+    """Consecutive messages of one speaker, which a request combines into a single message."""
 
     speaker: str
     size_bytes: int
     end: int
-    """The number of blocks up to its end."""
+    """The number of content blocks in the request up to and including this turn."""
 
 
 def _typed_texts(message: dict[str, Any]) -> list[str]:
@@ -173,7 +183,8 @@ def _typed_texts(message: dict[str, Any]) -> list[str]:
 
 
 def _has_words(text: str, words: str) -> bool:
-    """Whether the text has the words, and not only inside longer ones."""
+    """Whether `text` contains `words` as whole words, with no letter or digit directly before or
+    after them."""
     start = -1
     while (start := text.find(words, start + 1)) >= 0:
         end = start + len(words)

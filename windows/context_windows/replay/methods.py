@@ -1,7 +1,7 @@
-"""The ways to trim a history that a replay compares.
+"""The trimming methods that a replay compares.
 
-A method is called before each answer of the model, with the history so far, and returns a window.
-Each uses our token counts, so that they differ only in what they choose.
+Before each model call, a method receives the history so far and returns the window to send. All
+methods use our token counts, so they differ only in which messages they keep.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,21 +20,22 @@ from context_windows.window.items import (
 
 Method = Callable[[Sequence[Item]], Sequence[Item]]
 IsTyped = Callable[[Item], bool]
-"""Whether the user has typed a message."""
+"""A function that returns whether a message was typed by the user."""
 Summarize = Callable[[Sequence[Item]], Item]
-"""Has the model write a summary of these messages."""
+"""A function that simulates a model call to summarize messages, and returns the summary message."""
 
 AS_IT_RAN = "the log as it ran"
 NEWEST_HALF, CLEARING, SUMMARIES = "keep the newest half", "clear old results", "summaries"
 RIVALS = NEWEST_HALF, CLEARING, SUMMARIES
 
 RESULTS_KEPT, CLEARED_SHARE_MIN = 3, 1 / 6
-"""As in the example of Anthropic's "Context editing": `keep` 3, and `clear_at_least` 5,000 tokens
-with a `trigger` of 30,000."""
+"""The `clearing` method keeps this many of the newest tool results, and clears the others only if
+that frees this share of the budget. The values follow the example in Anthropic's "Context editing"
+guide: `keep` 3, and `clear_at_least` 5,000 tokens with a `trigger` of 30,000."""
 
 
 def ours(plan: Plan) -> Method:
-    """The windows of `fit`."""
+    """Return a trimming method that builds the same windows as `fit`."""
     replay = Replay(plan)
 
     def window(history: Sequence[Item]) -> Sequence[Item]:
@@ -46,8 +47,9 @@ def ours(plan: Plan) -> Method:
 
 
 def newest_half(budget: int, is_typed: IsTyped) -> Method:
-    """When the window is full, keep the system prompt, the last question, and the newest whole
-    steps in half of the room."""
+    """Return a trimming method that drops the older half of a full window. It keeps the system
+    prompt, the user's last message, and the newest messages that fit in half of the remaining
+    budget. Tool calls stay with their results."""
 
     def shrink(window: list[Item]) -> list[Item]:
         system = _system_prompt(window)
@@ -58,8 +60,9 @@ def newest_half(budget: int, is_typed: IsTyped) -> Method:
 
 
 def clearing(budget: int) -> Method:
-    """When the window is full, replace all but the newest results by a placeholder, unless that
-    frees too little. Nothing else leaves, so the window may outgrow the budget."""
+    """Return a trimming method that replaces all but the newest tool results of a full window with
+    a placeholder, unless that frees too few tokens. No message is dropped, so the window may exceed
+    the budget."""
 
     def shrink(window: list[Item]) -> list[Item]:
         results = [(at, part) for at, item in enumerate(window) for part in _results(item)]
@@ -74,8 +77,9 @@ def clearing(budget: int) -> Method:
 
 
 def summaries(budget: int, is_typed: IsTyped, summarize: Summarize) -> Method:
-    """When the window is full, keep the system prompt, a summary, the last question, and the newest
-    whole steps in a quarter of the room."""
+    """Return a trimming method that summarizes a full window. It keeps the system prompt, the
+    summary, the user's last message, and the newest messages that fit in a quarter of the remaining
+    budget. Tool calls stay with their results."""
 
     def shrink(window: list[Item]) -> list[Item]:
         start = [*(system := _system_prompt(window)), summarize(window)]
@@ -86,12 +90,14 @@ def summaries(budget: int, is_typed: IsTyped, summarize: Summarize) -> Method:
 
 
 def size(items: Sequence[Item]) -> int:
-    """In tokens."""
+    """Return the total number of tokens in the messages."""
     return sum([item.tokens for item in items])
 
 
 def _when_full(budget: int, shrink: Callable[[list[Item]], list[Item]]) -> Method:
-    """A window that only grows until it is over the budget, so that the cache can serve it."""
+    """Return a trimming method that appends new messages, and calls `shrink` only when the window
+    exceeds the budget. Until then the window's prefix is stable, so the prompt cache can serve
+    it."""
     window: list[Item] = []
     seen = 0
 
@@ -111,8 +117,9 @@ def _system_prompt(window: Sequence[Item]) -> list[Item]:
 
 
 def _newest_steps(items: list[Item], target: int, room: int, is_typed: IsTyped) -> list[Item]:
-    """The last question, and as many steps as fit in `target` tokens. The newest step always stays,
-    and is cut if it does not fit in the `room`."""
+    """Return the user's last message and the newest steps that fit in `target` tokens. A step is a
+    message, or a whole answer with its tool results. The newest step is always kept, and the result
+    is truncated if it exceeds `room` tokens."""
     asked, question = _last_question(items, is_typed)
     calls = {id for item in items for id in item.call_ids()}
     start, tokens, awaited = len(items), size(question), set[str]()
@@ -137,7 +144,8 @@ def _last_question(items: list[Item], is_typed: IsTyped) -> tuple[int, list[Item
 
 
 def _cut(items: list[Item], room: int) -> list[Item]:
-    """Shorten the largest part again and again, until the items fit or no part can be shorter."""
+    """Repeatedly truncate the largest message part, until the messages fit in `room` tokens or
+    nothing more can be truncated. Modifies `items` in place."""
     while size(items) > room:
         cuts = [
             (item.part_tokens(position), at, position, depth + 1, item)
@@ -154,12 +162,13 @@ def _cut(items: list[Item], room: int) -> list[Item]:
 
 
 def _results(item: Item) -> list[int]:
-    """Their positions in the item."""
+    """Return the indexes of the message's parts that contain a tool result."""
     return [at for at, part in enumerate(item.parts) if part.kind in (RESULT, CALL_AND_RESULT)]
 
 
 def _freed(item: Item, position: int) -> int:
-    """The tokens that clearing a result would save."""
+    """Return the tokens saved by replacing the tool result in part `position` with a
+    placeholder."""
     if type(item) is not MessageItem or position in item.cleared:
         return 0
     part = item.parts[position]

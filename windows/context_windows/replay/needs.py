@@ -1,8 +1,8 @@
-"""Finds what an answer needs from earlier messages: the lines that its edits quote, the file names
-and hashes in its other arguments, and the to-do items that it updates.
+"""Finds the earlier text that a model's answer depends on: the lines that its edits quote, the file
+names and hashes in its other tool arguments, and the to-do items that it updates.
 
-Tools are recognised by the shape of their arguments, because each agent has its own names for them.
-All texts are `normalized`.
+Tools are recognized by the structure of their arguments, because each agent names its tools
+differently. All extracted text is `normalized`.
 """
 
 import re
@@ -15,18 +15,21 @@ import msgspec
 from context_windows.messages.parts import CALL, RESULT, Piece
 
 LINE_CHARS_MIN = 12
-"""A shorter line, such as `return nil`, is in most windows by chance."""
+"""Minimum length of a quoted line that is tracked. A shorter line, such as `return nil`, appears in
+most windows by chance."""
 
 NAMES_MAX = 50
-"""Of one answer. It bounds the time for an argument that is a long list of files."""
+"""Maximum number of file names and hashes that are tracked for one answer. This bounds the time
+spent on an argument that lists many files."""
 
 _QUOTING = frozenset({"old_string", "oldString", "old_str", "old_text", "oldText"})
-"""Arguments with the text that an edit replaces: Claude Code, opencode, SWE-agent, Zed and pi."""
+"""The names of the tool argument that contains the text an edit replaces, in Claude Code, opencode,
+SWE-agent, Zed and pi."""
 _WRITING = frozenset(
     {"new_string", "newString", "new_str", "new_text", "newText", "content", "file_text"}
 )
 _LISTS = {"todos": "content", "plan": "step"}
-"""Arguments with a whole to-do list, and the field with the text of an item."""
+"""Maps each tool argument that contains a whole to-do list to the field with an item's text."""
 _CLOSED = ("completed", "cancelled", "deleted")
 
 _PATCH = "*** Begin Patch"
@@ -39,27 +42,33 @@ _NAME = re.compile(r"[\w.-]{3,100}\.[a-z]{1,4}|(?=[a-f]{0,39}\d)(?=\d{0,39}[a-f]
 
 
 class Needs(NamedTuple):
-    """What one answer takes from earlier messages."""
+    """The text from earlier messages that one answer of the model depends on."""
 
     edits: Sequence[Sequence[str]] = ()
-    """The quoted lines of each edit."""
+    """For each file edit, the existing lines that the edit quotes."""
     names: Sequence[str] = ()
+    """The file names and hashes that the answer's tool calls or commands use."""
     todos: Sequence[str] = ()
+    """The text of each open to-do item that the answer updates."""
 
 
 class NeedsReader:
-    """Reads the messages of one conversation in order, and remembers its open to-do items."""
+    """Extracts the `Needs` of each answer in one conversation. Messages must be read in order,
+    because the reader tracks which to-do items are open."""
 
     def __init__(self) -> None:
         self._listed: set[str] = set()
-        """The open items of the newest whole list."""
+        """The open items of the latest to-do list that the agent wrote as a whole."""
         self._tasks: dict[str, str] = {}
-        """The open items that were created one by one, by their ids."""
+        """The open to-do items that were created individually, keyed by task id."""
         self._creating: dict[str, str] = {}
-        """Items whose id is not known yet, by the id of their call."""
+        """New to-do items, keyed by the id of the tool call that creates them, until the tool
+        result reveals their task id."""
 
     def read(self, pieces: Sequence[Piece]) -> Needs:
-        """What these pieces need, whether or not an earlier message has it."""
+        """Return the text that an answer depends on, whether or not an earlier message contains it.
+        `pieces` are the text, tool calls and tool results from that answer up to the next
+        answer."""
         edits, names, todos = [], [], []
         for piece in pieces:
             if piece.kind == CALL:
@@ -90,13 +99,13 @@ class NeedsReader:
 
 
 def normalized(text: str) -> str:
-    """The text without differences in whitespace and escaping, so that a line is also found in JSON
-    or in the string literal of a script."""
+    """Collapse whitespace and remove backslash escapes, so that a line also matches its copy inside
+    JSON or inside a script's string literal."""
     return " ".join(text.replace("\\n", " ").replace("\\t", " ").replace("\\", "").split())
 
 
 def strings(value: Any) -> Iterator[str]:
-    """All strings in a JSON value, except those of an image."""
+    """Yield every string value in a JSON value, skipping objects that represent images."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, list):
@@ -107,7 +116,8 @@ def strings(value: Any) -> Iterator[str]:
 
 
 def names_in(arguments: Any) -> list[str]:
-    """The file names and hashes in the arguments of a call, except in the text of its edits."""
+    """Return the file names and hashes in a tool call's arguments, ignoring the old and new text of
+    edits."""
     found: list[str] = []
     for name, text in _named_strings(arguments):
         if name in _QUOTING or name in _WRITING:
@@ -127,7 +137,7 @@ def _decoded(arguments: Any) -> Any:
 
 
 def _named_strings(value: Any, name: str = "") -> Iterator[tuple[str, str]]:
-    """Each string with the name of the field that has it."""
+    """Yield `(field name, string)` for every string in a JSON value, at any depth."""
     if isinstance(value, str):
         yield name, value
     elif isinstance(value, list):
@@ -147,14 +157,15 @@ def _quoted_lines(arguments: Any) -> Iterator[str]:
             continue
         elif _PATCH in text:
             lines = [line[1:] for line in _patch_lines(text) if line.startswith((" ", "-"))]
-        elif " SEARCH\n" in text:  # Cline's blocks
+        elif " SEARCH\n" in text:  # Cline's SEARCH/REPLACE blocks
             blocks = (block.partition("\n=======")[0] for block in text.split(" SEARCH\n")[1:])
             lines = "\n".join(blocks).splitlines()
         yield from (line for line in map(normalized, lines) if len(line) >= LINE_CHARS_MIN)
 
 
 def _patch_lines(text: str) -> Iterator[str]:
-    """The lines of Codex's patches. One may be in a shell command, or in a string of a script."""
+    """Yield the lines of every Codex patch in the text. A patch may be embedded in a shell command,
+    or escaped in a script's string literal."""
     for rest in text.split(_PATCH)[1:]:
         patch = rest.partition("*** End Patch")[0]
         if patch.startswith("\\n"):
@@ -163,7 +174,8 @@ def _patch_lines(text: str) -> Iterator[str]:
 
 
 def _todo_list(arguments: Any) -> Iterator[tuple[str, Any]]:
-    """The text and the status of each item, if the arguments have a whole list."""
+    """Yield the text and the status of each to-do item, if the tool arguments contain a whole
+    list."""
     for name, field in _LISTS.items():
         items = arguments.get(name) if isinstance(arguments, dict) else None
         for item in items if isinstance(items, list) else ():

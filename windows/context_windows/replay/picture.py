@@ -1,4 +1,4 @@
-"""Draws the result of a replay as an SVG that fits light and dark pages."""
+"""Draws the result of a replay as an SVG chart that adapts to light and dark themes."""
 
 from collections.abc import Iterator
 from html import escape
@@ -9,7 +9,7 @@ WIDTH, MARGIN, LINE = 870, 24, 22
 BILL_LEFT, BILL_WIDTH = 180, 150
 LOSS_LEFT, LOSS_WIDTH = 440, 100
 COLUMNS = {"to-dos lost": 690, "user's messages kept": WIDTH - MARGIN}
-"""With the position of their right edges."""
+"""The titles of the chart's text columns, each with the x coordinate of its right edge."""
 
 STYLE = """
 .card{fill:#fff}text{fill:#1f2933}.soft{fill:#5f6b7a}.ours{fill:#2f6fc4}.other{fill:#a9b4c2}
@@ -20,7 +20,8 @@ STYLE = """
 
 
 def picture(title: str, tables: Tables) -> str:
-    """For each method, a bar for its bill and one for its lost edits, with its other losses."""
+    """Return the chart as SVG. Each trimming method has a row for each budget, with bars for its
+    bill and its lost edits, and percentages for lost to-do items and kept user messages."""
     every = [row for rows in tables.values() for row in rows]
     bill_scale = BILL_WIDTH / max(row.ratio for row in every)
     loss_scale = LOSS_WIDTH / (max(row.shares["edits lost"] or 0 for row in every) or 1)

@@ -1,4 +1,4 @@
-"""What a request to a model costs."""
+"""Computes the price of a model request from its token counts."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -9,14 +9,17 @@ from context_windows.models.catalog import model_profile
 from context_windows.replay.prompt_caches import Input
 
 OUTPUT_FACTOR = 5
-"""Claude's output costs so many times its input. It is assumed if no output price is given."""
+"""The ratio of the output price to the input price for Claude. It is assumed for `--prices`, which
+has no output price."""
 
 TIER_TOKENS = 4_000
-"""Large requests may have higher prices. These begin above a multiple of this size."""
+"""Request sizes are rounded up to a multiple of this many tokens to look up their rates. Some
+models charge more for large requests, and those tiers start above such a multiple."""
 
 
 class Rates(NamedTuple):
-    """Dollars for a million tokens."""
+    """Prices in dollars per million tokens: for uncached input, cache reads, cache writes and
+    output."""
 
     input: float
     read: float
@@ -25,13 +28,14 @@ class Rates(NamedTuple):
 
 
 class Prices(NamedTuple):
-    """The `rates` that were given, or else the list prices of the `model`."""
+    """The prices for a replay: the user's `rates` if given, otherwise the list prices of
+    `model`."""
 
     model: str
     rates: Rates | None = None
 
     def of(self, used: Input, output_tokens: int = 0) -> float:
-        """In dollars."""
+        """Return the cost of one request in dollars."""
         rates = self.rates or _listed(self.model, max(1, -(-used.total // TIER_TOKENS)))
         plain = used.total - used.read - used.written
         cached = rates.read * used.read + rates.write * used.written
@@ -39,7 +43,9 @@ class Prices(NamedTuple):
 
 
 def read_prices(model: str, given: Sequence[float] | None) -> Prices:
-    """`given` has the rates for uncached, read and written input. Raises `InvalidInputError`."""
+    """Return the prices for a replay. `given` contains the dollars per million tokens for uncached
+    input, cache reads and cache writes; without it, the model's list prices are used. Raises
+    `InvalidInputError` if the rates are invalid or the model's prices are unknown."""
     if given:
         if not (given[0] > 0 and all(0 <= each < 1e6 for each in given)):
             raise InvalidInputError("--prices takes dollars, as in --prices 3 0.3 3.75.")
@@ -55,7 +61,7 @@ def read_prices(model: str, given: Sequence[float] | None) -> Prices:
 
 @lru_cache(maxsize=4_096)
 def _listed(model: str, tier: int) -> Rates:
-    import genai_prices  # Only the extra `replay` has it.
+    import genai_prices  # imported late, because only the `replay` extra installs it
 
     size = tier * TIER_TOKENS
     plain, read, written = (

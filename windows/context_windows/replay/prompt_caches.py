@@ -1,10 +1,10 @@
-"""Works out which tokens of each request a provider reads from its prompt cache, and writes to it.
+"""Simulates a provider's prompt cache, to find how many tokens each request reads and writes.
 
     blocks, cache = BlockReader("anthropic", model, tokenizer), PromptCache(ANTHROPIC)
     used = cache.serve(blocks.read(request))
 
-The rules and their sources are those of `formats.writing.cache_breakpoints`. A pause that is longer
-than `CACHE_LIFETIME_MS` empties the cache.
+`formats.writing.cache_breakpoints` describes the providers' rules and their sources. The cache is
+emptied if more than `CACHE_LIFETIME_MS` pass between two requests.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,13 +25,14 @@ from context_windows.models.catalog import Model, profile_of
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
 
 OPENAI_BREAKPOINTS_MAX, OPENAI_POSITIONS_MAX = 3, 80
-"""The marks that GPT-5.6 writes besides its own at the end, and the positions that it compares."""
+"""GPT-5.6 writes at most this many cache breakpoints besides its automatic one at the end of a
+request, and compares a request with at most this many recently cached prefixes."""
 
 _encode = msgspec.json.Encoder(order="sorted").encode
 
 
 class Block(NamedTuple):
-    """A text, a call, a result or a file of a request."""
+    """One content block of a request: text, a tool call, a tool result or a file."""
 
     digest: bytes
     tokens: int
@@ -39,7 +40,8 @@ class Block(NamedTuple):
 
 
 class Input(NamedTuple):
-    """The tokens of a request. `total` includes the others."""
+    """The input tokens of a request. `total` includes the tokens `read` from the prompt cache and
+    those `written` to it."""
 
     total: int
     read: int = 0
@@ -47,14 +49,16 @@ class Input(NamedTuple):
 
 
 class BlockReader:
-    """Splits requests in the format `anthropic` or `openai`, and counts each message once."""
+    """Splits requests in the `anthropic` or `openai` format into content blocks. The tokens of each
+    distinct message are counted only once."""
 
     def __init__(self, format: str, model: str, tokenizer: str) -> None:
         self._format, self._model, self._tokenizer = format, model, tokenizer
         self._known: dict[bytes, list[Block]] = {}
 
     def read(self, request: Mapping[str, Any], tools_tokens: int = 0) -> list[Block]:
-        """The blocks in the order in which the model reads them."""
+        """Return the request's blocks in the order that the model reads them: tool definitions,
+        system prompt, messages."""
         blocks = [Block(b"tools", tools_tokens)] if tools_tokens else []
         system = [{"role": "system", "content": request["system"]}] if request.get("system") else []
         for message in (*system, *request["messages"]):
@@ -73,33 +77,39 @@ class BlockReader:
 
 
 class Prefixes:
-    """A key and the tokens for each beginning of a request, the shortest first."""
+    """The prefixes of a request, one for each content block, shortest first. `keys` contains their
+    hashes, and `sizes` their lengths in tokens."""
 
     def __init__(self) -> None:
         self.keys: list[int] = []
         self.sizes: list[int] = []
 
     def add(self, digest: bytes, tokens: int) -> None:
-        """Add a block to the request."""
+        """Append a content block to the request, which adds one prefix."""
         key, size = (self.keys[-1], self.sizes[-1]) if self.keys else (0, 0)
         self.keys.append(hash((key, digest)))
         self.sizes.append(size + tokens)
 
 
 class PromptCache:
-    """The cache for one conversation. `provider` is the result of `breakpoint_provider`. Without
-    one, any beginning of an earlier request is cached. Each request begins with `prompt_tokens`
-    that all conversations share, so they are always cached."""
+    """A simulated prompt cache for one conversation.
+
+    `provider` selects the rules for cache breakpoints, as returned by `breakpoint_provider`. If it
+    is empty, every prefix of an earlier request is cached. `prompt_tokens` is the size of a prompt
+    that precedes every request; all conversations share it, so it always counts as cached.
+    """
 
     def __init__(self, provider: str, model: Model = "", prompt_tokens: int = 0) -> None:
         self._provider, self._prompt_tokens = provider, prompt_tokens
         self._tokens_min = profile_of(model).caching.tokens_min - prompt_tokens
         self._written: dict[int, None] = {}
-        """Keys of beginnings, the oldest first."""
+        """The hashes of the cached prefixes, as an ordered set with the least recently written
+        first."""
         self._used_ms = 0
 
     def serve(self, blocks: Sequence[Block], at_ms: int = 0) -> Input:
-        """Bill a request at this time, and remember what it has written."""
+        """Simulate a request sent at `at_ms`: return its input tokens, and add its prefixes to the
+        cache."""
         prefixes = Prefixes()
         for block in blocks:
             prefixes.add(block.digest, block.tokens)
@@ -109,7 +119,8 @@ class PromptCache:
     def serve_with_breakpoints(
         self, prefixes: Prefixes, breakpoints: Sequence[int], at_ms: int
     ) -> Input:
-        """`serve`, for a request whose blocks at these ascending positions are marked."""
+        """Simulate a request like `serve`, but from precomputed `prefixes`. `breakpoints` lists the
+        indexes of the blocks with a cache breakpoint, in ascending order."""
         if at_ms - self._used_ms > CACHE_LIFETIME_MS:
             self._written.clear()
         self._used_ms, keys, sizes = at_ms, prefixes.keys, prefixes.sizes
@@ -132,5 +143,5 @@ class PromptCache:
 
 
 def digest(data: bytes) -> bytes:
-    """The identity of a block."""
+    """Return a short hash that identifies a content block."""
     return blake2b(data, digest_size=12).digest()

@@ -1,5 +1,5 @@
-"""A recorded conversation, read and counted once for all methods: its model calls, what each answer
-needed, and the windows that the real agent had."""
+"""Prepares a recorded conversation for replay: finds its model calls, the text that each answer
+needed, and the windows that the recorded agent had. All trimming methods share this work."""
 
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
@@ -18,22 +18,26 @@ from context_windows.window.items import Item
 
 
 class Call(NamedTuple):
-    """One call of the model."""
+    """One model call in a recorded conversation."""
 
     position: int
-    """The number of messages before its answer."""
+    """The number of messages that precede the call's answer."""
     at_ms: int
-    """The time of the newest of these messages; 0 if the conversation has no times."""
+    """The time of the newest message before the answer, in Unix milliseconds; 0 if the conversation
+    has no times."""
     needs: Needs
-    """Only what the real agent had in its context."""
+    """The earlier text that the answer depends on, limited to text that was in the recorded agent's
+    window."""
     sources: dict[str, Content]
-    """For each needed text, the newest message that had it."""
+    """Maps each text in `needs` to the newest message that contained it."""
     typed: int
-    """The user's messages that the real agent had, as in `Content`."""
+    """A bit mask of the user's typed messages that were in the recorded agent's window (see
+    `Content.typed`)."""
 
 
 class Recording:
-    """The active branch of a conversation. Raises `InvalidInputError`."""
+    """The active branch of a recorded conversation, with its token counts and its model calls. The
+    constructor raises `InvalidInputError` if a message is invalid."""
 
     def __init__(self, chat: Conversation, settings: Settings, cache: Cache) -> None:
         self._cache = cache
@@ -50,24 +54,29 @@ class Recording:
             for each in chat.compactions
             if each.after_seq in positions
         }
-        """The app's history after each of its own compactions, by the number of messages before."""
+        """The app's history right after each of its own compactions, keyed by the number of
+        messages before the compaction."""
         self.calls = [*self._model_calls(prepared)]
         self.prompt_tokens = self._prompt_tokens(prepared)
-        """The app's system prompt and tools. They are billed as cached, outside the budget."""
+        """The estimated tokens of the app's system prompt and tool definitions. They are billed as
+        cached, and do not count against the budget."""
 
     def prepared(self, settings: Settings) -> list[PreparedMessage]:
-        """The messages with the costs that the policy of the settings needs."""
+        """Return the conversation's messages, parsed and with the token counts that the policy in
+        `settings` needs. The result is cached."""
         if (key := settings.counting_key()) not in self._prepared:
             self._prepared[key] = self.prepare(self._messages, settings)
         return self._prepared[key]
 
     def prepare(self, messages: Sequence[Any], settings: Settings) -> list[PreparedMessage]:
-        """Any messages, read and counted as by `fit`."""
+        """Parse the given messages and count their tokens, as `fit` does."""
         given = Messages(given_messages(messages), settings, self._cache)
         return [*map(given.prepared, range(len(given.keys)))]
 
     def real_window(self, position: int, before: bool = False) -> list[Item]:
-        """What the real agent had after so many messages, or `before` its compaction there."""
+        """Return the window that the recorded agent had after `position` messages. If the app
+        compacted its history at exactly that point, `before` selects the window before the
+        compaction."""
         latest = position - 1 if before else position
         start = max((at for at in self.compactions if at <= latest), default=0)
         window = [*self.compactions.get(start, ()), *self._items[start:position]]
@@ -90,7 +99,9 @@ class Recording:
             yield Call(start, times[start], needs, sources, view.typed & typed_so_far)
 
     def _prompt_tokens(self, prepared: Sequence[PreparedMessage]) -> int:
-        """What the provider counted for the first request, beyond its messages."""
+        """Estimate the size of the app's prompt from the first call with recorded usage: the
+        provider's input tokens minus the tokens of the messages. Returns 0 if no call has a
+        usage."""
         for call in self.calls:
             if (usage := prepared[call.position].usage) and usage.input_tokens:
                 known = sum(item.tokens for item in self.real_window(call.position))
@@ -99,12 +110,14 @@ class Recording:
 
 
 def call_positions(roles: Sequence[Any]) -> list[int]:
-    """The positions of the messages that begin an answer."""
+    """Return the index of each assistant message that follows a message of another role. Each such
+    message starts the answer to one model call."""
     return [at for at in range(1, len(roles)) if roles[at] == "assistant" != roles[at - 1]]
 
 
 def count_calls(chat: Conversation) -> int:
-    """The number of its model calls, without counting any tokens."""
+    """Return the number of model calls in the conversation's active branch, without counting
+    tokens."""
     messages = [chat.messages[seq - 1] for seq in _active_seqs(chat)]
     return len(call_positions(["assistant" if _is_answer(each) else "" for each in messages]))
 
@@ -123,7 +136,8 @@ def _found_in(view: View, needs: Needs) -> tuple[Needs, dict[str, Content]]:
 
 
 def _is_answer(message: dict[str, Any]) -> bool:
-    """In any format. OpenAI's items and LangChain's messages may have a type in place of a role."""
+    """Whether the model wrote the message, which may be in any SDK's format. OpenAI's items and
+    LangChain's messages may have a `type` instead of a `role`."""
     speaker = str(message.get("role") or message.get("type"))
     return speaker in ("assistant", "model", "ai", "reasoning") or speaker.endswith("_call")
 

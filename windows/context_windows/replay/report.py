@@ -1,4 +1,4 @@
-"""The result of a replay as text or JSON: a table for each budget, and how to read it."""
+"""Formats the result of a replay as JSON, or as text with a table for each budget and a legend."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
@@ -30,27 +30,29 @@ Only what the real agent had counts as lost. No model runs, so the quality of an
 
 
 class Result(NamedTuple):
-    """Of one conversation."""
+    """The replay scores of one conversation."""
 
     file: str
     id: str
     tokens: int
     prompt_tokens: int
-    """As in `Recording`."""
+    """The estimated tokens of the app's system prompt and tool definitions."""
     scores: Mapping[int, Mapping[str, Score]]
-    """By budget and method. The log as it ran is the first."""
+    """The scores, keyed by budget and then by method name. The first method is the baseline: the
+    conversation as it was recorded."""
 
 
 class Row(NamedTuple):
-    """One method at one budget, over all conversations."""
+    """A row of the report: one trimming method at one budget, summed over all conversations."""
 
     name: str
     score: Score
     ratio: float
-    """Its bill relative to the log as it ran."""
+    """The method's bill divided by the bill of the conversations as they were recorded."""
     ratio_min: float
+    """The lowest bill ratio of any single conversation."""
     ratio_max: float
-    """Both are of single conversations."""
+    """The highest bill ratio of any single conversation."""
 
     @property
     def is_ours(self) -> bool:
@@ -58,7 +60,8 @@ class Row(NamedTuple):
 
     @property
     def shares(self) -> dict[str, float | None]:
-        """From 0 to 1, by the title of their column. None if there was nothing to lose."""
+        """The fractions (0 to 1) of edits lost, to-do items lost and user messages kept, keyed by
+        column title. A value is None if the conversations contain nothing of that kind."""
         score = self.score
         counts = {
             "edits lost": (score.lost_edits, score.edits),
@@ -69,11 +72,11 @@ class Row(NamedTuple):
 
 
 Tables = Mapping[int, list[Row]]
-"""By budget."""
+"""The rows of the report, keyed by token budget."""
 
 
 def tables_of(results: Sequence[Result]) -> Tables:
-    """The sums over at least one result."""
+    """Sum the conversations' results into one table per budget. `results` must not be empty."""
     return {
         budget: [_row(name, [each.scores[budget] for each in results]) for name in names]
         for budget, names in results[0].scores.items()
@@ -81,20 +84,22 @@ def tables_of(results: Sequence[Result]) -> Tables:
 
 
 def percent(share: float | None) -> str:
-    """Only all is 100 %."""
+    """Format a fraction as a percentage, or None as "-". A fraction below 1 is never rounded up to
+    100 %."""
     if share is None:
         return "-"
     return f"{min(share, 0.999) if share < 1 else share:.1%}".replace("%", " %")
 
 
 def report(tables: Tables) -> str:
-    """For a terminal."""
+    """Format the tables, their notes and the legend as plain text for a terminal."""
     parts = ["\n".join([*_table(at, rows), *_notes(rows)]) for at, rows in tables.items()]
     return "\n\n".join([*parts, LEGEND])
 
 
 def as_json(results: Sequence[Result]) -> dict[str, Any]:
-    """The totals, and the same rows for each conversation."""
+    """Return the data that `--json` prints: the report's rows in total and for each
+    conversation."""
     conversations = [each._asdict() | {"scores": _json_rows([each])} for each in results]
     return {"totals": _json_rows(results), "conversations": conversations}
 

@@ -1,4 +1,4 @@
-"""Chooses the conversations of a replay from files and folders."""
+"""Chooses which conversations to replay from the given files and folders."""
 
 import heapq
 import random
@@ -13,11 +13,11 @@ from context_windows.readers import files
 from context_windows.replay.recordings import count_calls
 
 SUFFIXES = ".jsonl", ".json", ".csv", ".gz", ".zip"
-"""Of the files that are read in a folder."""
+"""The extensions of the files that are read when a folder is given."""
 
 
 class Chosen(NamedTuple):
-    """A conversation, with the name of its file and the number of its model calls."""
+    """A conversation chosen for replay, with its file's name and its number of model calls."""
 
     file: str
     chat: files.Conversation
@@ -25,21 +25,27 @@ class Chosen(NamedTuple):
 
 
 class Sample:
-    """Conversations with at least `calls_min` model calls each. Unless `calls_max` is None, they
-    are drawn at random until they have so many calls together. The same files give the same
-    sample. Standard error says what is left out."""
+    """An iterable of the conversations to replay, each with at least `calls_min` model calls.
+
+    Conversations are drawn at random until they have `calls_max` calls in total; if that is None,
+    all are used. The same files always give the same sample. Unreadable conversations and skipped
+    content are reported on standard error.
+    """
 
     def __init__(self, names: Sequence[str], calls_min: int, calls_max: int | None) -> None:
         self._named, self._calls_min, self._calls_max = names, calls_min, calls_max
         self._files = [each for name in names for each in _files_in(name)]
         self._left_out = Counter[str]()
         self.short = 0
-        """The conversations with too few calls."""
+        """The number of conversations skipped for having too few model calls. The count is final
+        once the iteration has finished."""
         self.is_partial = False
-        """Whether `calls_max` has left anything out. Both are known after the iteration."""
+        """Whether `calls_max` excluded any conversation or file. The value is final once the
+        iteration has finished."""
 
     def __iter__(self) -> Iterator[Chosen]:
-        """Raises `InvalidFileError`."""
+        """Yield the chosen conversations. Raises `InvalidFileError` if a file that the user named
+        cannot be read."""
         chosen: Iterator[Chosen]
         if self._calls_max is None:
             chosen = (each for name in self._files for each in self._read(name))
@@ -67,7 +73,8 @@ class Sample:
             yield from (each for _, _, each in sorted(kept, key=lambda entry: entry[1]))
 
     def _read(self, name: str) -> Iterator[Chosen]:
-        """A folder may have other files too, so only a file that was named must be readable."""
+        """Yield the file's conversations that have enough model calls. An unreadable file is an
+        error only if the user named it, because a folder may contain unrelated files."""
         try:
             with files.open_conversations(name) as file:
                 for entry in iter(file.next, None):

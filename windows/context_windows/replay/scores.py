@@ -1,9 +1,9 @@
-"""Replays a recording under one method, and scores its windows: their bill, their faults, and what
-the model misses in them.
+"""Replays a recorded conversation with one trimming method, and scores the windows by their cost,
+their faults, and the text that the model would have missed.
 
-A model that misses a line or a name is taken to read it again. That costs one more call, and the
-read joins the history like any other message. What the user has typed and to-do items cannot be
-read again, so they are only counted.
+If a needed line, file name or hash is missing from the window, the model is assumed to read it
+again. That costs an extra model call, and the text is appended to the history as a tool result. The
+user's messages and to-do items cannot be read again, so their loss is only counted.
 """
 
 from collections.abc import Sequence
@@ -25,36 +25,42 @@ from context_windows.replay.recordings import Call, Recording
 from context_windows.window.items import Item, timestamp
 
 READ_TOKENS_MAX = 2_000
-"""Of what the model reads again before one answer. In a small budget it is an eighth."""
+"""Maximum tokens of missing text that the model reads again before one answer. The limit is an
+eighth of the budget if that is smaller."""
 SUMMARY_TOKENS_MAX = 2_000
-"""In a small budget it is an eighth."""
+"""The tokens that a simulated summary is billed for. The `summaries` method uses an eighth of the
+budget if that is smaller."""
 READ_CALL_TOKENS = 100
-"""The output of the model call that asks for a read."""
+"""The output tokens billed for the extra model call that asks to read missing text again."""
 
 
 @dataclass(slots=True)
 class Score:
-    """Sums over the model calls of one method at one budget."""
+    """The totals of one trimming method at one budget, summed over the model calls."""
 
     calls: int = 0
-    """Those of the recording. Reads and summaries take further ones."""
+    """The number of recorded model calls, excluding the extra calls for re-reads and summaries."""
     bill: float = 0.0
-    """Dollars for all input, and for the output of the further calls."""
+    """The cost in dollars of all input, plus the output of the extra calls for re-reads and
+    summaries."""
     tokens: int = 0
+    """The input tokens of all requests, including the extra calls."""
     cached_tokens: int = 0
-    """Both are of all input."""
+    """The input tokens that were read from the prompt cache, over all requests."""
     reads: int = 0
     over_budget: int = 0
     split: int = 0
-    """Requests that have a call without its result, or the reverse."""
+    """The number of requests that contain a tool call without its result, or a result without its
+    call."""
     faulty: int = 0
-    """Requests with either fault."""
+    """The number of requests that exceed the budget or separate a tool call from its result."""
     edits: int = 0
     lost_edits: int = 0
     todos: int = 0
     lost_todos: int = 0
     typed: int = 0
-    """The user's messages that the real agent had, counted at each call."""
+    """The number of the user's typed messages in the recorded agent's window, summed over all
+    calls."""
     kept_typed: int = 0
 
     def __add__(self, other: "Score") -> "Score":
@@ -62,14 +68,15 @@ class Score:
 
 
 def replay(recording: Recording, name: str, settings: Settings, prices: Prices) -> Score:
-    """The score of a method. A `name` that is not in `methods` stands for the policy of the
-    `settings`."""
+    """Replay the recording with the trimming method `name`, and return its score. A name that
+    `methods` does not define selects our own windows, with the policy in `settings`."""
     run = _Run(recording, settings, prices)
     return run.as_it_ran() if name == methods.AS_IT_RAN else run.under(name)
 
 
 class _Run:
-    """One replay. It has a history of its own, because each method reads other things again."""
+    """The state of one replay with one method. Each run has a separate history, because each method
+    makes the model re-read different text."""
 
     def __init__(self, recording: Recording, settings: Settings, prices: Prices) -> None:
         self._recording, self._settings, self._prices = recording, settings, prices
@@ -82,8 +89,9 @@ class _Run:
         self._numbered = History(self._prepared.__getitem__, range(1, longest + 1))
         self._history: list[Item] = []
         self._calls: set[str] = set()
+        """The ids of all tool calls in the history."""
         self._answered: set[str] = set()
-        """Both are ids of the calls in the history."""
+        """The ids of the history's tool calls that have a result."""
 
     def as_it_ran(self) -> Score:
         recording, position = self._recording, 0
@@ -132,7 +140,8 @@ class _Run:
                 self._answered |= content.results & self._calls
 
     def _send(self, window: Sequence[Item], output_tokens: int = 0) -> None:
-        """Bill one request."""
+        """Simulate sending the window to the model, and add the request's cost and tokens to the
+        score."""
         view = self._view = self._view.moved_to(window)
         used = self._cache.serve_with_breakpoints(
             view.prefixes, view.breakpoints(self._provider), self._now_ms
@@ -142,7 +151,8 @@ class _Run:
         self._score.cached_tokens += used.read
 
     def _count_losses(self, call: Call) -> list[str]:
-        """Returns the missing texts that can be read again."""
+        """Add to the score what the call needs and what the current window lacks. Returns the
+        missing texts that the model can read again."""
         score, view, (edits, names, todos) = self._score, self._view, call.needs
         missing = [text for text in call.sources if not view.find(text)]
         lost = set(missing)
@@ -167,7 +177,8 @@ class _Run:
             self._score.faulty += 1
 
     def _read_again(self, missing: Sequence[str], call: Call) -> None:
-        """Add a call and its result to the history: the passages around the missing texts."""
+        """Simulate re-reading the `missing` texts: append a tool call to the history, and a tool
+        result with the passages around those texts."""
         settings, id = self._settings, f"read_again_{call.position}"
         tokens_max = min(READ_TOKENS_MAX, settings.plan.budget // 8)
         text = _passages(missing, call.sources, 4 * tokens_max)
@@ -186,8 +197,9 @@ class _Run:
         self._score.reads += 1
 
     def _summarize(self, window: Sequence[Item]) -> Item:
-        """Bill the writing of a summary. As no model runs, its text is only the newest names that
-        calls have used, but it costs as much as a real one."""
+        """Bill a model call that summarizes the window, and return the summary message. No model
+        runs, so the text only lists the latest file names and hashes from tool calls, but it counts
+        as many tokens as a real summary."""
         size = min(SUMMARY_TOKENS_MAX, self._settings.plan.budget // 8)
         self._send(window, size)
         pieces = (piece for item in window for piece in self._recording.contents.of(item).pieces)
@@ -214,8 +226,9 @@ def _summary_text(text: str) -> str:
 
 
 def _passages(missing: Sequence[str], sources: dict[str, Content], chars_max: int) -> str:
-    """Equal shares of the messages that had the missing texts, each around the first such text. The
-    texts that these passages lack come first."""
+    """Build the text of a re-read, up to `chars_max` characters. Each message that contained
+    missing texts contributes an equally long passage around the first of them. Missing texts that
+    no passage covers are put at the start."""
     firsts = {sources[text].text: text for text in reversed(missing)}
     share = chars_max // len(firsts)
     starts = {source: max(0, source.find(text) - share // 4) for source, text in firsts.items()}
