@@ -61,32 +61,7 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     """`{"messages": […]}`, for `validateUIMessages` and `convertToModelMessages`."""
     for turn in grouped.turns:
         turn.pieces = turn.pieces or turn.calls
-    # A UI message holds several turns, and stands where its last one does.
-    ends = {id(piece.message): turn for turn in grouped.turns for piece in turn.pieces}
-    foreign = _foreign(grouped)
-    pieces = {
-        id(piece.part): piece
-        for turn in grouped.turns
-        for piece in turn.pieces
-        if id(piece.message) not in foreign
-    }
-    messages: list[dict[str, Any]] = []
-    origins: list[Message] = []  # for each of the messages
-    for turn in grouped.turns:
-        derived: list[Piece] = []
-        for piece in turn.pieces:
-            message = piece.message
-            if id(message) in foreign:
-                derived.append(piece)
-            elif ends.get(id(message)) is turn:
-                del ends[id(message)]
-                if derived:
-                    messages += _derived(derived, turn.speaker, omitted)
-                    derived = []
-                messages += _own(message, turn.speaker, pieces, rules, omitted)
-        if derived:
-            messages += _derived(derived, turn.speaker, omitted)
-        origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
+    messages, origins = _write_turns(grouped, rules, omitted)
     boundary = grouped.boundary
     _number_ids(messages, origins, boundary, omitted)
     if rules.system_messages == "before_answer":
@@ -100,46 +75,82 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     return {"messages": messages}
 
 
+def _write_turns(
+    grouped: GroupedTurns, rules: Rules, omitted: Omissions
+) -> tuple[list[dict[str, Any]], list[Message]]:
+    """Return the UI messages for all turns, and for each of them the stored message on which its
+    later changes are reported."""
+    # A UI message holds several turns, and stands where its last one does.
+    last_turns = {id(piece.message): turn for turn in grouped.turns for piece in turn.pieces}
+    to_convert = _messages_to_convert(grouped)
+    pieces = {
+        id(piece.part): piece
+        for turn in grouped.turns
+        for piece in turn.pieces
+        if id(piece.message) not in to_convert
+    }
+    messages: list[dict[str, Any]] = []
+    origins: list[Message] = []
+    for turn in grouped.turns:
+        pending: list[Piece] = []
+        for piece in turn.pieces:
+            message = piece.message
+            if id(message) in to_convert:
+                pending.append(piece)
+            elif last_turns.get(id(message)) is turn:
+                del last_turns[id(message)]
+                if pending:
+                    messages += _converted_messages(pending, turn.speaker, omitted)
+                    pending = []
+                messages += _adapted_messages(message, turn.speaker, pieces, rules, omitted)
+        if pending:
+            messages += _converted_messages(pending, turn.speaker, omitted)
+        origins += [turn.pieces[-1].message] * (len(messages) - len(origins))
+    return messages, origins
+
+
 def _with_users_before_calls(
     messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> list[dict[str, Any]]:
     """A user's text between two messages of the model, where the second one begins with a call.
     They cannot be joined: the app may go on with the last one, under its id."""
-    finalized: list[dict[str, Any]] = []
+    separated: list[dict[str, Any]] = []
     is_after_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
         is_model = message["role"] == ASSISTANT
         if is_after_text and is_model and _has_call(message["parts"]):
             text = {"type": "text", "text": OPENING_TEXT}
-            finalized.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
+            separated.append({"id": f"{message['id']}-before", "role": USER, "parts": [text]})
             omitted.add_message(origin, "placeholder_added", f"{OPENING_TEXT} added before it")
-        finalized.append(message)
+        separated.append(message)
         is_after_text = is_model and not _has_call(message["parts"][-1:])
     boundary.of_dialect = is_after_text
-    return finalized
+    return separated
 
 
 def _has_call(parts: Iterable[Part]) -> bool:
     return any(part_kind(part) == CALL_AND_RESULT for part in parts)
 
 
-def _foreign(grouped: GroupedTurns) -> set[int]:
+def _messages_to_convert(grouped: GroupedTurns) -> set[int]:
     """The ids of the messages that need a new form: those that are no UI messages, and texts and
     reasoning that share a turn with one."""
-    foreign: set[int] = set()
+    to_convert: set[int] = set()
     for turn in grouped.turns:
-        said = []
+        ui_messages = []
         for piece in turn.pieces:
             if _is_ui_message(piece.message):
-                said.append(piece.message)
+                ui_messages.append(piece.message)
             else:
-                foreign.add(id(piece.message))
-        if said and len(said) < len(turn.pieces):
-            foreign.update(id(message) for message in said if _is_said(message))
-    return foreign
+                to_convert.add(id(piece.message))
+        if ui_messages and len(ui_messages) < len(turn.pieces):
+            to_convert.update(
+                id(message) for message in ui_messages if _is_text_or_reasoning(message)
+            )
+    return to_convert
 
 
-def _is_said(message: Message) -> bool:
+def _is_text_or_reasoning(message: Message) -> bool:
     return all(part["type"] in ("text", "reasoning") for part in message["parts"])
 
 
@@ -148,13 +159,13 @@ def _is_ui_message(message: Message) -> bool:
     source = message.get("source")
     if source is not None and source["format"] != "ai-sdk":
         return False
-    came_as_one = source is not None or message["parts"][0]["type"] == "step-start"
+    came_as_ui_message = source is not None or message["parts"][0]["type"] == "step-start"
     return message["role"] in (SYSTEM, USER, ASSISTANT) and all(
-        _is_ui_part(part, came_as_one) for part in message["parts"]
+        _is_ui_part(part, came_as_ui_message) for part in message["parts"]
     )
 
 
-def _is_ui_part(part: Part, came_as_one: bool) -> bool:
+def _is_ui_part(part: Part, came_as_ui_message: bool) -> bool:
     kind = part["type"]
     if "providerOptions" in part:  # of a model message; in a UI message, nothing reads it
         return False
@@ -164,23 +175,23 @@ def _is_ui_part(part: Part, came_as_one: bool) -> bool:
         return isinstance(part.get("url"), str) and isinstance(part.get("mediaType"), str)
     if kind == "dynamic-tool" or kind.startswith("tool-"):
         return "state" in part
-    is_newer = came_as_one and kind not in PART_TYPES
+    is_newer = came_as_ui_message and kind not in PART_TYPES
     return kind in _PLAIN_PARTS or part_kind(part) == UNSEEN or is_newer
 
 
 def shown_message(message: Message) -> dict[str, Any] | None:
     """A UI message with files, data or sources as a screen has it: no model gets all of them. None
     for others, whose calls may have their results in other messages."""
-    is_whole = _is_ui_message(message) and not _is_said(message)
-    if not is_whole or _has_call(message["parts"]):
+    has_more_than_text = _is_ui_message(message) and not _is_text_or_reasoning(message)
+    if not has_more_than_text or _has_call(message["parts"]):
         return None
-    return _own_message(message, message["role"], message["parts"])
+    return _ui_message(message, message["role"], message["parts"])
 
 
 # A message that came as a UI message.
 
 
-def _own(
+def _adapted_messages(
     message: Message,
     speaker: str,
     pieces: dict[int, Piece],
@@ -198,17 +209,17 @@ def _own(
             if part_kind(part) == UNSEEN:
                 parts.append(part)
             continue  # blank text
-        made = _own_part(piece, rules)
-        if isinstance(made, str):
-            omitted.add_dropped(piece, made)
+        adapted = _adapted_part(piece, rules)
+        if isinstance(adapted, str):
+            omitted.add_dropped(piece, adapted)
             lost.append(piece)
         else:
-            if found := _files_to_move(made, piece, omitted):
-                made = {**made, "output": split_media(made["output"]).rest}
-                files[id(made)] = found
+            if found := _files_to_move(adapted, piece, omitted):
+                adapted = {**adapted, "output": split_media(adapted["output"]).rest}
+                files[id(adapted)] = found
                 omitted.add(piece, "moved", "media of a result sent in a user's message")
-            parts.append(made)
-            if not found and made is not part and made != part:
+            parts.append(adapted)
+            if not found and adapted is not part and adapted != part:
                 omitted.add_message(
                     message,
                     "converted",
@@ -223,8 +234,8 @@ def _own(
             return []
         parts.append({"type": "text", "text": left_out(lost)})
     fields = object_or_empty(object_or_empty(message.get("source")).get("members"))
-    whole = request_fields(fields) | _own_message(message, speaker, parts)
-    return _with_files_after_steps(whole, files) if files else [whole]
+    ui_message = request_fields(fields) | _ui_message(message, speaker, parts)
+    return _with_files_after_steps(ui_message, files) if files else [ui_message]
 
 
 def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
@@ -241,20 +252,20 @@ def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
 
 
 def _with_files_after_steps(
-    whole: dict[str, Any], files: dict[int, list[Part]]
+    message: dict[str, Any], files: dict[int, list[Part]]
 ) -> list[dict[str, Any]]:
     """A message in several, with the files of a step behind it once its calls have ended. The last
     one keeps the id: the app may go on with it."""
     steps: list[list[Part]] = [[]]
-    for part in whole["parts"]:
+    for part in message["parts"]:
         if part["type"] == "step-start" and any(id(each) in files for each in steps[-1]):
             steps.append([])
         steps[-1].append(part)
     messages = []
     for number, parts in enumerate(steps, 1):
-        name = f"{whole['id']}-step-{number}"
+        name = f"{message['id']}-step-{number}"
         messages.append(
-            {**whole, "id": whole["id"] if parts is steps[-1] else name, "parts": parts}
+            {**message, "id": message["id"] if parts is steps[-1] else name, "parts": parts}
         )
         files_after = [file for part in parts for file in files.get(id(part), ())]
         calls = [part for part in parts if part_kind(part) == CALL_AND_RESULT]
@@ -278,23 +289,23 @@ def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
     return joined
 
 
-def _own_message(message: Message, role: str, parts: list[Part]) -> dict[str, Any]:
+def _ui_message(message: Message, role: str, parts: list[Part]) -> dict[str, Any]:
     """A UI message from the store's fields."""
-    made = {"id": message.get("id") or _id_by_position(message), "role": role, "parts": parts}
-    return {**made, "metadata": message["metadata"]} if message["metadata"] else made
+    ui_message = {"id": message.get("id") or _id_by_position(message), "role": role, "parts": parts}
+    return {**ui_message, "metadata": message["metadata"]} if message["metadata"] else ui_message
 
 
-def _own_part(piece: Piece, rules: Rules) -> Part | str:
+def _adapted_part(piece: Piece, rules: Rules) -> Part | str:
     """A part as the model can take it, or why it cannot."""
     part = piece.part
     if piece.kind == CALL:
-        made = _tool_part(piece)
-        if isinstance(made, str):
-            return made
-        made = _with_name(made, piece.name)
-        if rules.openai_features or "input" not in made:
-            return made
-        return {**made, "input": input_object(made["input"])}
+        tool_part = _tool_part(piece)
+        if isinstance(tool_part, str):
+            return tool_part
+        tool_part = _with_name(tool_part, piece.name)
+        if rules.openai_features or "input" not in tool_part:
+            return tool_part
+        return {**tool_part, "input": input_object(tool_part["input"])}
     if piece.kind == TEXT and part["type"] != "text":
         return {"type": "text", "text": piece.text}
     if piece.kind == REASONING and piece.is_refused:
@@ -318,67 +329,78 @@ def _tool_part(call: Piece) -> Part | str:
     if is_refused(part):
         part = {**part, "state": "output-denied"}  # ai 6 gives the other one no result
     if call.is_refused or object_or_empty(part.get("approval")).get("approved") is False:
-        part = {name: value for name, value in part.items() if name not in _PROVIDERS_OWN}
+        part = {name: value for name, value in part.items() if name not in _PROVIDER_FIELDS}
     result = call.results[0] if call.results else None
-    is_ours = result is not None and _is_own_text(result.value)
+    is_replaced = result is not None and _is_store_placeholder(result.value)
     if result is None:
         return {"input": {}, **part}  # The model may have been cut off before it.
-    if result.part is call.part and not is_ours:
+    if result.part is call.part and not is_replaced:
         return part
     if part.get("providerExecuted") is True:
         return "a call that the provider made itself, without its result"
-    return _ended(part, result)
+    return _with_result(part, result)
 
 
-_PROVIDERS_OWN = ("providerExecuted", "callProviderMetadata", "resultProviderMetadata")
+_PROVIDER_FIELDS = ("providerExecuted", "callProviderMetadata", "resultProviderMetadata")
 
 
-def _is_own_text(output: Any) -> bool:
+def _is_store_placeholder(output: Any) -> bool:
     return output == MARKER_TEXT or is_placeholder(output)
 
 
-def _ended(part: Part, result: Piece) -> Part:
-    ended = {name: value for name, value in part.items() if name not in _ENDINGS}
+def _with_result(part: Part, result: Piece) -> Part:
+    ended = {name: value for name, value in part.items() if name not in _RESULT_FIELDS}
     if ended.get("input") is None:
         ended["input"] = {}
-    if result.is_error or _is_own_text(result.value):
+    if result.is_error or _is_store_placeholder(result.value):
         return {**ended, "state": "output-error", "errorText": text_and_media(result)[0]}
     return {**ended, "state": "output-available", "output": result.value}
 
 
-_ENDINGS = frozenset({"state", "output", "errorText", "approval", "preliminary"})
+_RESULT_FIELDS = frozenset({"state", "output", "errorText", "approval", "preliminary"})
 
 
 # A message that came in another format.
 
 
-def _derived(pieces: list[Piece], speaker: str, omitted: Omissions) -> list[dict[str, Any]]:
+def _converted_messages(
+    pieces: list[Piece], speaker: str, omitted: Omissions
+) -> list[dict[str, Any]]:
     omitted.add_joined(pieces)
     message = pieces[0].message
     parts: list[Part] = []
     files_after: list[Part] = []
     for piece in pieces:
-        made = _part(piece, speaker)
-        if made is None:
+        part = _converted_part(piece, speaker)
+        if part is None:
             omitted.add_dropped(piece, f"UI messages cannot hold {piece.part['type']}")
         else:
-            parts.append(made)
+            parts.append(part)
         for result in piece.results:
-            media = text_and_media(result)[1]
-            if media:
-                omitted.add(result, "moved", "media of a result sent in a user's message")
-                sent = (each.media for each in media if each.media)
-                files_after += [made for each in sent if (made := _file(each))]
+            files_after += _moved_files(result, omitted)
     while parts and parts[-1]["type"] == "reasoning":
         omitted.add(pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
         parts.pop()
     if not parts and speaker == USER:
         parts = [{"type": "text", "text": left_out(pieces)}]
-    made = {"id": message.get("id") or _id_by_position(message), "role": speaker, "parts": parts}
-    messages = [made] if parts else []
+    converted = {
+        "id": message.get("id") or _id_by_position(message),
+        "role": speaker,
+        "parts": parts,
+    }
+    messages = [converted] if parts else []
     if files_after and all(piece.results for piece in pieces if piece.kind == CALL):
-        messages.append({"id": f"{made['id']}-files", "role": USER, "parts": files_after})
+        messages.append({"id": f"{converted['id']}-files", "role": USER, "parts": files_after})
     return messages
+
+
+def _moved_files(result: Piece, omitted: Omissions) -> list[Part]:
+    """Return the media of a tool result as file parts for a user message, and report the move."""
+    pieces = text_and_media(result)[1]
+    if not pieces:
+        return []
+    omitted.add(result, "moved", "media of a result sent in a user's message")
+    return [file for piece in pieces if piece.media and (file := _file(piece.media))]
 
 
 def _id_by_position(message: Message) -> str:
@@ -404,25 +426,13 @@ def _number_ids(
                 omitted.add_message(origin, "moved", "sent as several messages")
 
 
-def _part(piece: Piece, speaker: str) -> Part | None:
+def _converted_part(piece: Piece, speaker: str) -> Part | None:
     if piece.kind == TEXT:
         return {"type": "text", "text": piece.text}
     if speaker == SYSTEM:
         return None
     if piece.kind == CALL:
-        # Not `tool-NAME`: this output was never in the shape of the tool's schema.
-        call = {"type": "dynamic-tool", "toolName": piece.name, "toolCallId": piece.call_id,
-                "input": input_object(piece.value)}  # fmt: skip
-        if piece.signature:
-            call["callProviderMetadata"] = provider_metadata(piece.signature)
-        if not piece.results:
-            return {**call, "state": "input-available"}
-        result = piece.results[0]
-        text, media = text_and_media(result)
-        if result.is_error or _is_own_text(text):
-            return {**call, "state": "output-error", "errorText": text}
-        is_object = isinstance(result.value, dict) and result.value and not media
-        return {**call, "state": "output-available", "output": result.value if is_object else text}
+        return _dynamic_tool_part(piece)
     if piece.kind == REASONING:
         reasoning: Part = {"type": "reasoning", "text": piece.text}
         if piece.signature:
@@ -430,6 +440,23 @@ def _part(piece: Piece, speaker: str) -> Part | None:
         is_empty = piece.signature is None and not piece.text.strip()
         return None if piece.is_refused or is_empty else reasoning
     return _file(piece.media) if piece.media else None
+
+
+def _dynamic_tool_part(piece: Piece) -> Part:
+    """Convert a tool call from another format, with its result, into a `dynamic-tool` part."""
+    # Not `tool-NAME`: this output was never in the shape of the tool's schema.
+    call = {"type": "dynamic-tool", "toolName": piece.name, "toolCallId": piece.call_id,
+            "input": input_object(piece.value)}  # fmt: skip
+    if piece.signature:
+        call["callProviderMetadata"] = provider_metadata(piece.signature)
+    if not piece.results:
+        return {**call, "state": "input-available"}
+    result = piece.results[0]
+    text, media = text_and_media(result)
+    if result.is_error or _is_store_placeholder(text):
+        return {**call, "state": "output-error", "errorText": text}
+    is_object = isinstance(result.value, dict) and result.value and not media
+    return {**call, "state": "output-available", "output": result.value if is_object else text}
 
 
 def provider_metadata(signature: Signature) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
     USER,
+    Boundary,
     CrossesBoundary,
     GroupedTurns,
     Turn,
@@ -30,7 +31,10 @@ from context_windows.messages.shapes import Part, object_or_empty, string_or_emp
 
 _PLAIN_OUTPUTS = frozenset({"text", "json", "error-text", "error-json", "execution-denied"})
 _CALL_FIELDS = ("providerExecuted", "providerOptions", "providerMetadata")
-_OWN_PARTS = frozenset({"custom", "reasoning-file"})
+_SDK_ONLY_PARTS = frozenset({"custom", "reasoning-file"})
+
+_PreparedMessage = tuple[str, list[Piece], list[Part]]
+"""A message that is being assembled: its role, the pieces it is written from, and its content."""
 
 
 # A model message has a role and a content in the same way as a message of Anthropic.
@@ -42,26 +46,14 @@ build_message = anthropic.build_message
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
     boundary = grouped.boundary
-    written: list[tuple[str, list[Piece], list[Part]]] = []
+    written: list[_PreparedMessage] = []
     for turn in grouped.turns:
-        content = [made for piece in turn.pieces for made in _parts(piece, omitted)]
-        while content and content[-1]["type"] == "reasoning":
-            omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
-            content.pop()
-        if not content and turn.speaker == USER:
-            content = [{"type": "text", "text": left_out(turn.pieces)}]
-        if content:
+        if content := _turn_content(turn, omitted):
             written.append((turn.speaker, list(turn.pieces), content))
-        joins = bool(content) and turn.speaker == ASSISTANT and _joins(turn, rules)
-        while joins and (written[-2][0] if len(written) > 1 else boundary.role) == ASSISTANT:
-            if len(written) == 1:
-                raise CrossesBoundary
-            _, pieces, content = written.pop()
-            written[-1][1].extend(pieces)
-            written[-1][2].extend(content)
-            joins = bool(turn.calls)
+            if turn.speaker == ASSISTANT and _joins(turn, rules):
+                _join_with_previous(written, turn, boundary)
         if turn.speaker == ASSISTANT:
-            written += _answers(turn, rules, omitted)
+            written += _tool_messages(turn, rules, omitted)
     messages = [_message(*each, omitted) for each in written]
     if rules.system_messages == "before_answer":
         systems = [pieces[0].message for role, pieces, _ in written if role == SYSTEM]
@@ -71,9 +63,33 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     return {"messages": messages}
 
 
+def _turn_content(turn: Turn, omitted: Omissions) -> list[Part]:
+    """Write a turn's content parts, without trailing reasoning. A user's turn is never empty."""
+    content = [part for piece in turn.pieces for part in _parts(piece, omitted)]
+    while content and content[-1]["type"] == "reasoning":
+        omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning whose answer is left out")
+        content.pop()
+    if not content and turn.speaker == USER:
+        return [{"type": "text", "text": left_out(turn.pieces)}]
+    return content
+
+
 def _joins(turn: Turn, rules: Rules) -> bool:
     """Whether a model's turn joins its last message: Gemini refuses a call behind one."""
     return not rules.is_history and (bool(turn.calls) or turn.pieces[0].original is None)
+
+
+def _join_with_previous(written: list[_PreparedMessage], turn: Turn, boundary: Boundary) -> None:
+    """Merge the last message, written from `turn`, into an assistant message directly before it.
+    Raises `CrossesBoundary` if that earlier message is already finalized."""
+    while (written[-2][0] if len(written) > 1 else boundary.role) == ASSISTANT:
+        if len(written) == 1:
+            raise CrossesBoundary
+        _, pieces, content = written.pop()
+        written[-1][1].extend(pieces)
+        written[-1][2].extend(content)
+        if not turn.calls:  # Only tool calls need the whole run of assistant messages merged.
+            break
 
 
 def _message(
@@ -104,139 +120,165 @@ def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
         return [_with_options({"type": "reasoning", "text": piece.text}, piece)]
     media = piece.media
     if media and media.data_url:
-        return [part if _is_own_media(part, media) else _with_options(_file(media), piece)]
-    if part["type"] in _OWN_PARTS and not piece.is_refused:
+        return [part if _is_native_media(part, media) else _with_options(_file(media), piece)]
+    if part["type"] in _SDK_ONLY_PARTS and not piece.is_refused:
         return [part]
     omitted.add_dropped(piece, f"model messages cannot hold {part['type']} of this kind")
     return []
 
 
-def _with_options(made: Part, piece: Piece) -> Part:
+def _with_options(part: Part, piece: Piece) -> Part:
     """The part with what its provider package wants to have back."""
     options = piece.part.get("providerOptions") or piece.part.get("providerMetadata")
     if piece.is_refused:
-        return made
+        return part
     if isinstance(options, dict):
-        return {**made, "providerOptions": options}
+        return {**part, "providerOptions": options}
     if piece.signature:
-        return {**made, "providerOptions": provider_metadata(piece.signature)}
-    return made
+        return {**part, "providerOptions": provider_metadata(piece.signature)}
+    return part
 
 
 def _call(call: Piece, omitted: Omissions) -> list[Part]:
-    made: Part = {
+    written: Part = {
         "type": "tool-call",
         "toolCallId": call.call_id,
         "toolName": call.name,
         "input": input_object(call.value),
     }
-    if call.part.get("providerExecuted") is True and _is_whole(call):
-        made["providerExecuted"] = True
+    if call.part.get("providerExecuted") is True and _has_provider_result(call):
+        written["providerExecuted"] = True
     elif call.part.get("providerExecuted") is False and call.original is not None:
-        made["providerExecuted"] = False
-    made = _with_options(made, call)
+        written["providerExecuted"] = False
+    written = _with_options(written, call)
     if call.original is not None:
-        made = {name: call.part[name] for name in call.part if name not in _CALL_FIELDS} | made
-        if made != call.part | {"toolCallId": call.call_id, "toolName": call.name}:
+        written = {
+            name: call.part[name] for name in call.part if name not in _CALL_FIELDS
+        } | written
+        if written != call.part | {"toolCallId": call.call_id, "toolName": call.name}:
             omitted.add(call, "converted", "a call changed so that the model takes it")
     if call.results and call.approvals:
         omitted.add_message(
             call.message, "field_dropped", "an approval left out: its call has ended", call.position
         )
     if not call.results:
-        return [made, *(part for part in call.approvals if "toolCallId" in part)]
+        return [written, *(part for part in call.approvals if "toolCallId" in part)]
     return (
-        [made, _hosted_result(call.results[0], omitted)] if made.get("providerExecuted") else [made]
+        [written, _hosted_result(call.results[0], omitted)]
+        if written.get("providerExecuted")
+        else [written]
     )
 
 
-def _is_whole(call: Piece) -> bool:
+def _has_provider_result(call: Piece) -> bool:
     """Whether the provider's own result is still there; else the call is like any other."""
     return bool(call.results) and not is_placeholder(call.results[0].value) and not call.is_refused
 
 
-def _answers(
-    turn: Turn, rules: Rules, omitted: Omissions
-) -> list[tuple[str, list[Piece], list[Part]]]:
+def _tool_messages(turn: Turn, rules: Rules, omitted: Omissions) -> list[_PreparedMessage]:
     """The tool messages behind a model's turn, and the media that they cannot hold."""
-    hosted = {
-        id(call.results[0])
-        for call in turn.calls
-        if call.part.get("providerExecuted") is True and _is_whole(call)
-    }
-    results = [result for call in turn.calls for result in call.results]
-    if results and all(result.original is not None for result in results) and rules.ids_in_calls:
-        results = turn.results
-    results = [result for result in results if id(result) not in hosted]
-    messages: list[tuple[str, list[Piece], list[Part]]] = []
+    if not turn.calls:
+        return []
+    messages: list[_PreparedMessage] = []
     files_after: list[Part] = []
     # Results that came in messages of their own stay there.
-    for _, run in groupby(results, lambda each: each.original is not None and id(each.message)):
-        messages.append(("tool", list(run), []))
-        for result in messages[-1][1]:
-            made = _result(result, omitted)
-            if not rules.media_in_results and made["output"]["type"] == "content":
-                text, media = text_and_media(result)
-                made["output"] = {"type": "text", "value": text}
-                files_after += [
-                    _file(each.media) for each in media if each.media and each.media.data_url
-                ]
-                omitted.add(result, "moved", "media of a result sent in a user's message")
-            messages[-1][2].append(made)
-    waiting = (call for call in turn.calls if not call.results)
-    if approvals := [
-        part for call in waiting for part in call.approvals if "toolCallId" not in part
-    ]:
+    for _, run in groupby(
+        _app_results(turn, rules), lambda each: None if each.original is None else id(each.message)
+    ):
+        results, parts = list(run), []
+        for result in results:
+            part = _result(result, omitted)
+            if not rules.media_in_results and part["output"]["type"] == "content":
+                files_after += _move_media_out(part, result, omitted)
+            parts.append(part)
+        messages.append(("tool", results, parts))
+    if approvals := _approval_responses(turn):
         messages = messages or [("tool", [], [])]
         messages[-1][2].extend(approvals)
+    # A user message may follow only when every call has its result.
     if files_after and all(call.results for call in turn.calls):
         messages.append((USER, [], files_after))
     return messages
 
 
+def _app_results(turn: Turn, rules: Rules) -> list[Piece]:
+    """Return the results that belong in tool messages, in the order in which they are sent. The
+    results of tools that the provider ran belong in the assistant message instead."""
+    hosted = {
+        id(call.results[0])
+        for call in turn.calls
+        if call.part.get("providerExecuted") is True and _has_provider_result(call)
+    }
+    results = [result for call in turn.calls for result in call.results]
+    # The client's order can stay if the model pairs results with calls by id.
+    if results and all(result.original is not None for result in results) and rules.ids_in_calls:
+        results = turn.results
+    return [result for result in results if id(result) not in hosted]
+
+
+def _move_media_out(part: Part, result: Piece, omitted: Omissions) -> list[Part]:
+    """Reduce the output of a `tool-result` part to text, and return its media as file parts."""
+    text, media = text_and_media(result)
+    part["output"] = {"type": "text", "value": text}
+    files = [_file(each.media) for each in media if each.media and each.media.data_url]
+    omitted.add(result, "moved", "media of a result sent in a user's message")
+    return files
+
+
+def _approval_responses(turn: Turn) -> list[Part]:
+    """Return the `tool-approval-response` parts of the calls that have no result yet."""
+    waiting = (call for call in turn.calls if not call.results)
+    # Only an approval request has a `toolCallId`.
+    return [part for call in waiting for part in call.approvals if "toolCallId" not in part]
+
+
 def _hosted_result(result: Piece, omitted: Omissions) -> Part:
     """The result of a tool that the provider ran, in the provider's own shape."""
-    made = _result(result, omitted)
+    part = _result(result, omitted)
     if result.part["type"] == "tool-result" or isinstance(result.value, str) or result.is_error:
-        return made
-    return {**made, "output": {"type": "json", "value": result.value}}
+        return part
+    return {**part, "output": {"type": "json", "value": result.value}}
 
 
 def _result(result: Piece, omitted: Omissions) -> Part:
-    made = _derived_result(result)
+    converted = _converted_result(result)
     if result.original is None:
-        return made
-    own = {**result.part, "toolCallId": result.call_id, "toolName": result.name}
-    is_typed = "type" in object_or_empty(own.get("output"))
-    if is_typed and omitted.is_as_it_came(result) and not has_foreign_media(result, _is_output):
-        return own
-    if own | made != own:
+        return converted
+    given = {**result.part, "toolCallId": result.call_id, "toolName": result.name}
+    is_typed = "type" in object_or_empty(given.get("output"))
+    if (
+        is_typed
+        and omitted.is_as_it_came(result)
+        and not has_foreign_media(result, _is_output_media)
+    ):
+        return given
+    if given | converted != given:
         omitted.add(result, "converted", "an output rewritten so that the model takes it")
-    return own | made
+    return given | converted
 
 
-def _is_output(item: Part) -> bool:
+def _is_output_media(item: Part) -> bool:
     """Whether an item of an output is media as ai 6 and 7 take it: `image-data`, `file-url` …"""
     return string_or_empty(item.get("type")).startswith(("image-", "file-"))
 
 
-def _derived_result(result: Piece) -> Part:
-    made = {"type": "tool-result", "toolCallId": result.call_id, "toolName": result.name}
+def _converted_result(result: Piece) -> Part:
+    part = {"type": "tool-result", "toolCallId": result.call_id, "toolName": result.name}
     given: Any = result.part.get("output")
     is_typed = result.part["type"] == "tool-result" and isinstance(given, dict)
     value = contents(result)
     if not isinstance(value, str):
-        return {**made, "output": {"type": "content", "value": [_output(each) for each in value]}}
+        return {**part, "output": {"type": "content", "value": [_output(each) for each in value]}}
     if (
         is_typed
         and string_or_empty(given.get("type")) in _PLAIN_OUTPUTS
         and given.get("value") != ""
     ):
-        return {**made, "output": given}
+        return {**part, "output": given}
     kind = "error-text" if result.is_error else "text"
     if not isinstance(result.value, (str, list)) and result.value:
-        return {**made, "output": {"type": "json", "value": result.value}}
-    return {**made, "output": {"type": kind, "value": value}}
+        return {**part, "output": {"type": "json", "value": result.value}}
+    return {**part, "output": {"type": kind, "value": value}}
 
 
 def _output(piece: Piece) -> Part:
@@ -249,13 +291,13 @@ def _output(piece: Piece) -> Part:
     return {"type": "file-url", "url": media.url}
 
 
-def _is_own_media(part: Part, media: Media) -> bool:
+def _is_native_media(part: Part, media: Media) -> bool:
     """Whether a file is as model messages have it. ai 6 takes no object as its data."""
     data = part.get("data", part.get("image"))
     return isinstance(data, str) and data.endswith(media.data or media.url) and "mediaType" in part
 
 
 def _file(media: Media) -> Part:
-    made: Part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
-    made["data"] = media.data or media.url
-    return {**made, "filename": media.name} if media.name else made
+    part: Part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE}
+    part["data"] = media.data or media.url
+    return {**part, "filename": media.name} if media.name else part

@@ -57,8 +57,11 @@ keep only these."""
 
 _TEXT_FIELDS = {"type", "text"}
 
-_OWN_TOOLS = ("server_tool_use", "mcp_tool_use", "_tool_result")
+_SERVER_TOOL_SUFFIXES = ("server_tool_use", "mcp_tool_use", "_tool_result")
 """Ends of the types of blocks in which Anthropic's own tools stand."""
+
+_PreparedMessage = tuple[str, list[Piece], list[Part]]
+"""A message that is being assembled: its role, the pieces it is written from, and its blocks."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -90,7 +93,7 @@ class _Before(NamedTuple):
     """Whether the last message stays apart from one of the same role."""
     waiting_runs: frozenset[str] = frozenset()
     half_runs: frozenset[str] = frozenset()
-    """See `_half_runs`. `Boundary.names` has the ids of all runs."""
+    """See `_unpaired_server_calls`. `Boundary.names` has the ids of all runs."""
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
@@ -98,34 +101,8 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     none."""
     boundary = grouped.boundary
     before = msgspec.convert(boundary.of_dialect or (), _Before)
-    system: list[Part] = []
-    systems: list[Message] = []
-    written: list[tuple[str, list[Piece], list[Part]]] = []
-    halves, waiting = _half_runs(grouped.turns, before, boundary)
-    for turn in grouped.turns:
-        speaker = turn.speaker
-        blocks = _blocks(turn.pieces, speaker, omitted, halves)
-        if (
-            speaker == SYSTEM
-            and not (written or boundary.role)
-            and rules.system_messages != "anywhere"
-        ):
-            system += blocks
-            continue
-        if not blocks and speaker == USER:
-            blocks = [{"type": "text", "text": left_out(turn.pieces)}]
-        may_join = blocks and not written and boundary.role == speaker
-        if may_join and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
-            raise CrossesBoundary
-        if blocks and written and written[-1][0] == speaker and _joins(written[-1][1], turn, rules):
-            written[-1][1].extend(turn.pieces)
-            written[-1][2].extend(blocks)
-        elif blocks:
-            written.append((speaker, list(turn.pieces), blocks))
-            systems += [turn.message] if speaker == SYSTEM else []
-        if turn.results:
-            results = [_result(result, omitted) for result in turn.results]
-            written.append((USER, list(turn.results), results))
+    unpaired, waiting = _unpaired_server_calls(grouped.turns, before, boundary)
+    system, systems, written = _write_turns(grouped, before, unpaired, rules, omitted)
     messages = [_message(*each, omitted) for each in written]
     if (systems or boundary.role == SYSTEM) and not rules.is_history:
         messages = system_before_user(messages, systems, boundary, omitted)
@@ -134,15 +111,64 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     if written:
         boundary.role, pieces, _ = written[-1]
         is_apart = _is_apart(pieces[-1], boundary.role)
-    boundary.of_dialect = _Before(is_apart, waiting, halves)
+    boundary.of_dialect = _Before(is_apart, waiting, unpaired)
     return {"system": system or "", "messages": messages}
 
 
-def _joins(last: list[Piece], turn: Turn, rules: Rules) -> bool:
-    """Whether a turn belongs to the last message, which has the same role."""
-    before, first = last[-1], turn.pieces[0]
-    is_apart = _is_apart(before, turn.speaker) or _is_apart(first, turn.speaker)
-    return not rules.is_history and (before.message is first.message or not is_apart)
+def _write_turns(
+    grouped: GroupedTurns,
+    before: _Before,
+    unpaired: Collection[str],
+    rules: Rules,
+    omitted: Omissions,
+) -> tuple[list[Part], list[Message], list[_PreparedMessage]]:
+    """Convert all turns into blocks, without the server tool calls whose ids are in `unpaired`.
+
+    Returns the blocks of the system prompt, the stored message for each later system message, and
+    the messages of the request.
+    """
+    boundary = grouped.boundary
+    system: list[Part] = []
+    systems: list[Message] = []
+    written: list[_PreparedMessage] = []
+    for turn in grouped.turns:
+        speaker = turn.speaker
+        blocks = _blocks(turn.pieces, speaker, omitted, unpaired)
+        is_leading_system = speaker == SYSTEM and not (written or boundary.role)
+        if is_leading_system and rules.system_messages != "anywhere":
+            system += blocks
+            continue
+        if not blocks and speaker == USER:
+            blocks = [{"type": "text", "text": left_out(turn.pieces)}]
+        if blocks and _joins_previous(turn, written, before, boundary, rules):
+            written[-1][1].extend(turn.pieces)
+            written[-1][2].extend(blocks)
+        elif blocks:
+            written.append((speaker, list(turn.pieces), blocks))
+            if speaker == SYSTEM:
+                systems.append(turn.message)
+        if turn.results:
+            results = [_result(result, omitted) for result in turn.results]
+            written.append((USER, list(turn.results), results))
+    return system, systems, written
+
+
+def _joins_previous(
+    turn: Turn, written: list[_PreparedMessage], before: _Before, boundary: Boundary, rules: Rules
+) -> bool:
+    """Whether a turn is merged into the previous message, which must have the same role. Raises
+    `CrossesBoundary` if the turn belongs to a message that is already finalized."""
+    speaker = turn.speaker
+    if not written:
+        if boundary.role == speaker and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
+            raise CrossesBoundary
+        return False
+    role, pieces, _ = written[-1]
+    if role != speaker or rules.is_history:
+        return False
+    last, first = pieces[-1], turn.pieces[0]
+    is_apart = _is_apart(last, speaker) or _is_apart(first, speaker)
+    return last.message is first.message or not is_apart
 
 
 def _is_apart(piece: Piece, role: str) -> bool:
@@ -160,14 +186,14 @@ def _message(
     is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_FIELDS
     is_string = is_text and isinstance(original["content"], str) and original["role"] == role
     message = {"role": role, "content": blocks[0]["text"] if is_string else blocks}
-    is_answer = original.get("type") == "message"  # All its other members are facts about it.
-    if is_answer or len(original) == 2:
+    is_response = original.get("type") == "message"  # All its other members are facts about it.
+    if is_response or len(original) == 2:
         return message
     return message | request_fields(original, "role", "content")
 
 
 def _breakpoint_blocks(
-    system: list[Part], written: Sequence[tuple[str, list[Piece], list[Part]]], omitted: Omissions
+    system: list[Part], written: Sequence[_PreparedMessage], omitted: Omissions
 ) -> list[BreakpointBlock]:
     """The blocks that have `cache_control`."""
     return [
@@ -186,8 +212,8 @@ def _remove_breakpoints(
     blocks: list[Part], position: int, pieces: list[Piece], omitted: Omissions
 ) -> None:
     blocks[position] = _without_breakpoints(blocks[position])
-    breakpoint_blocks = [each.message for each in pieces if count_controls(each.part)]
-    for message in breakpoint_blocks or [{"seq": None}]:
+    messages = [each.message for each in pieces if count_controls(each.part)]
+    for message in messages or [{"seq": None}]:
         omitted.add_message(
             message, "cache_mark_changed", f"cache_control beyond {CACHE_BREAKPOINTS_MAX}"
         )
@@ -206,7 +232,7 @@ def _without_breakpoints(block: Any) -> Any:
 
 
 def _blocks(
-    pieces: list[Piece], speaker: str, omitted: Omissions, halves: Collection[str] = ()
+    pieces: list[Piece], speaker: str, omitted: Omissions, unpaired: Collection[str] = ()
 ) -> list[Part]:
     while pieces and pieces[-1].kind == REASONING:
         omitted.add(pieces[-1], "reasoning_dropped", "thinking that led to nothing")
@@ -215,7 +241,7 @@ def _blocks(
     calls: list[Piece] = []  # calls come last, or after what follows them the results seem missing
     for piece in pieces:
         block = _block(piece, speaker, omitted)
-        if not isinstance(block, str) and halves and _run_id(piece) in halves:
+        if not isinstance(block, str) and unpaired and _server_call_id(piece) in unpaired:
             block = "half of a call that Anthropic made itself"
         if isinstance(block, str):
             omitted.add_dropped(piece, block)
@@ -233,14 +259,14 @@ def _blocks(
     return [*blocks, *map(_tool_use, calls)] if calls else blocks
 
 
-def _run_id(piece: Piece) -> str:
+def _server_call_id(piece: Piece) -> str:
     """The id of a call that Anthropic made itself, "" for all else."""
-    if piece.kind != OTHER or not piece.part["type"].endswith(_OWN_TOOLS):
+    if piece.kind != OTHER or not piece.part["type"].endswith(_SERVER_TOOL_SUFFIXES):
         return ""
     return str(piece.part.get("id") or piece.part.get("tool_use_id"))
 
 
-def _half_runs(
+def _unpaired_server_calls(
     turns: list[Turn], before: _Before, boundary: Boundary
 ) -> tuple[frozenset[str], frozenset[str]]:
     """The ids of Anthropic's own calls of which one half is missing for good, and of those that
@@ -254,23 +280,23 @@ def _half_runs(
             given_up |= waiting
             waiting = set()
         for piece in turn.pieces:
-            if piece.kind != OTHER or not (run_id := _run_id(piece)):
+            if piece.kind != OTHER or not (call_id := _server_call_id(piece)):
                 continue
-            seen.add(run_id)
+            seen.add(call_id)
             if "tool_use_id" not in piece.part:
-                waiting.add(run_id)
-            elif run_id not in waiting and run_id not in given_up:
-                orphans.add(run_id)
+                waiting.add(call_id)
+            elif call_id not in waiting and call_id not in given_up:
+                orphans.add(call_id)
             else:
-                waiting.discard(run_id)
-                given_up.discard(run_id)
+                waiting.discard(call_id)
+                given_up.discard(call_id)
     if not (seen or given_up):
         return before.half_runs, before.waiting_runs
-    halves = given_up | orphans
-    if not seen.isdisjoint(before.half_runs) or any(map(boundary.names.count, halves)):
+    unpaired = given_up | orphans
+    if not seen.isdisjoint(before.half_runs) or any(map(boundary.names.count, unpaired)):
         raise CrossesBoundary
     boundary.names = boundary.names.plus(seen)
-    return before.half_runs | halves, frozenset(waiting)
+    return before.half_runs | unpaired, frozenset(waiting)
 
 
 def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
@@ -279,33 +305,41 @@ def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
     if piece.kind == RESULT:
         return _result(piece, omitted)
     if piece.kind == REASONING:
-        if (made := thinking_block(piece)) is None:
+        if (thinking := thinking_block(piece)) is None:
             return "reasoning without Anthropic's signature"
         return (
-            _own_block(part)
-            if part["type"] == made["type"] and omitted.is_as_it_came(piece)
-            else made
+            _original_block(part)
+            if part["type"] == thinking["type"] and omitted.is_as_it_came(piece)
+            else thinking
         )
     if speaker != USER and piece.kind == MEDIA:
         return "Claude takes media in a user's message only"
     if omitted.is_as_it_came(piece):
         if piece.kind != CALL:
-            return _own_block(part)
+            return _original_block(part)
         if part["type"] == "tool_use":
-            return {**_own_block(part), "id": piece.call_id, "name": piece.name}
+            return {**_original_block(part), "id": piece.call_id, "name": piece.name}
+    return _converted_block(piece)
+
+
+def _converted_block(piece: Piece) -> Part | str:
+    """Write the block for a part that was changed or came in another format. Returns the reason as
+    a string if the part cannot be sent."""
+    part = piece.part
     if piece.kind == TEXT:
-        is_text = part["type"] == "text" and part["text"] == piece.text
-        return (is_text and _known(part)) or {"type": "text", "text": piece.text}
+        is_unchanged = part["type"] == "text" and part["text"] == piece.text
+        block = _with_known_fields(part) if is_unchanged else None
+        return block or {"type": "text", "text": piece.text}
     if piece.kind == CALL:
         return _tool_use(piece)
     if piece.kind == MEDIA:
         return media_block(part, piece.media) or f"Claude takes no {part['type']} of this kind"
-    if part["type"].endswith(_OWN_TOOLS):
+    if part["type"].endswith(_SERVER_TOOL_SUFFIXES):
         return part
-    return _known(part) or f"Anthropic's messages cannot hold {part['type']}"
+    return _with_known_fields(part) or f"Anthropic's messages cannot hold {part['type']}"
 
 
-def _own_block(part: Part) -> Part:
+def _original_block(part: Part) -> Part:
     """A block as it came, without what only an answer has."""
     if None not in part.values() and "parsed_output" not in part:
         return part
@@ -314,7 +348,7 @@ def _own_block(part: Part) -> Part:
     }
 
 
-def _known(part: Part) -> Part | None:
+def _with_known_fields(part: Part) -> Part | None:
     """A block without what the API does not know, and without the nulls of an answer. None if the
     block itself is unknown."""
     known = _FIELDS.get(part.get("type", ""))
@@ -328,7 +362,7 @@ def _known(part: Part) -> Part | None:
 def _tool_use(call: Piece) -> Part:
     part = call.part
     if part["type"] == "tool_use" and part["id"] == call.call_id and part["name"] == call.name:
-        return _known(part) or part
+        return _with_known_fields(part) or part
     return {"type": "tool_use", "id": call.call_id, "name": call.name,
             "input": input_object(call.value)}  # fmt: skip
 
@@ -352,23 +386,23 @@ def system_before_user(
     """Messages where system text must have an answer behind it, or nothing: the text is a user's if
     the answer was left out. `systems` are the stored messages of those with the role `system`."""
     # The app goes on with a user's message if the answer that was left out is the last message.
-    user_goes_on = boundary.ends_with == ASSISTANT
-    roles = [message["role"] for message in messages] + [USER if user_goes_on else ""]
+    user_may_follow = boundary.ends_with == ASSISTANT
+    roles = [message["role"] for message in messages] + [USER if user_may_follow else ""]
     if boundary.role == SYSTEM and roles[0] == USER:
         raise CrossesBoundary
-    if user_goes_on and roles[-2:] == [SYSTEM, USER]:
+    if user_may_follow and roles[-2:] == [SYSTEM, USER]:
         boundary.is_firm = False
     stored = iter(systems)
     has_begun = bool(boundary.role)
-    finalized = []
+    adjusted = []
     for message, after in zip(messages, roles[1:], strict=True):
         origin = next(stored) if message["role"] == SYSTEM else None
         if has_begun and origin is not None and after == USER:
             message = {**message, "role": USER}
             omitted.add_message(origin, "role_changed", AS_USER)
         has_begun = has_begun or message["role"] != SYSTEM
-        finalized.append(message)
-    return finalized
+        adjusted.append(message)
+    return adjusted
 
 
 def thinking_block(piece: Piece) -> Part | None:
@@ -383,15 +417,15 @@ def thinking_block(piece: Piece) -> Part | None:
 
 def _result(result: Piece, omitted: Omissions) -> Part:
     part = result.part
-    is_own = result.original is not None
-    if "tool_use_id" in part and _is_acceptable(part, is_own):
+    has_original = result.original is not None
+    if "tool_use_id" in part and _is_acceptable(part, has_original):
         # As it came: thinking that followed is bound to it.
         is_foreign = has_foreign_media(result, lambda block: "source" in block)
         if omitted.is_as_it_came(result) and not is_foreign:
-            return {**_own_block(part), "tool_use_id": result.call_id}
-        if not is_own and not omitted.has(result) and not is_foreign:
-            return {**(_known(part) or part), "tool_use_id": result.call_id}
-    if is_own:
+            return {**_original_block(part), "tool_use_id": result.call_id}
+        if not has_original and not omitted.has(result) and not is_foreign:
+            return {**(_with_known_fields(part) or part), "tool_use_id": result.call_id}
+    if has_original:
         omitted.add(result, "converted", "a result rewritten so that Claude takes it")
     value = contents(result)
     block: Part = {"type": "tool_result", "tool_use_id": result.call_id, "content": value}
@@ -404,7 +438,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
     return block
 
 
-def _is_acceptable(result: Part, is_own: bool) -> bool:
+def _is_acceptable(result: Part, has_original: bool) -> bool:
     """Whether the API takes a result's content as a client wrote it."""
     content = result.get("content")
     if not isinstance(content, list):
@@ -412,7 +446,7 @@ def _is_acceptable(result: Part, is_own: bool) -> bool:
     return bool(content) and all(
         isinstance(block, dict)
         and isinstance(block.get("type"), str)
-        and (is_own or _known(block) == block)
+        and (has_original or _with_known_fields(block) == block)
         and (block["type"] != "text" or string_or_empty(block.get("text")).strip())
         and (block["type"] == "text" or not result.get("is_error"))
         for block in content
@@ -422,7 +456,7 @@ def _is_acceptable(result: Part, is_own: bool) -> bool:
 def media_block(part: Part, media: Media | None) -> Part | None:
     """An image or a document, None where Claude takes none such."""
     if "source" in part:
-        return _known(part)
+        return _with_known_fields(part)
     if media is None:
         return None
     if media.file_id:

@@ -60,7 +60,7 @@ _MIMES = {
 }
 """By the kind of block and its `format`."""
 
-_WITH_OWN_FEATURES = ("anthropic", "amazon")
+_FULL_FEATURE_PROVIDERS = ("anthropic", "amazon")
 """The providers whose models take cache points, and a `status` in a tool's result."""
 
 
@@ -77,12 +77,12 @@ def _part(block: Part, role: str, field: str) -> Part:
     if not block or "type" in block:
         raise FormatError(f'{field} must be a block of Bedrock, such as {{"text": "Hi"}}.', field)
     kind, value = next(iter(block.items()))
-    made = None
+    part = None
     if len(block) == 1 and kind == "text" and isinstance(value, str):
-        made = {"type": "text", "text": value}
+        part = {"type": "text", "text": value}
     elif len(block) == 1 and isinstance(value, dict):
-        made = _canonical(kind, value, role, f"{field}.{kind}")
-    return made or {"type": "bedrock", **block}
+        part = _canonical(kind, value, role, f"{field}.{kind}")
+    return part or {"type": "bedrock", **block}
 
 
 def _canonical(kind: str, value: Part, role: str, field: str) -> Part | None:
@@ -103,17 +103,30 @@ def _canonical(kind: str, value: Part, role: str, field: str) -> Part | None:
     if kind == "searchResult" and (texts := _texts(value.get("content"))):
         content = [{"type": "text", "text": text} for text in texts]
         return {**value, "type": "search_result", "content": content}
-    if kind == "citationsContent" and len(texts := _texts(value.get("content"))) == 1:
-        rest = {name: each for name, each in value.items() if name != "content"}
-        return {"type": "text", "text": texts[0], "bedrock": {kind: rest}}
-    if kind == "citationsContent" and texts:
-        return {"type": "text", "text": "".join(texts), "bedrock": {kind: value}}
-    guarded = dict(object_or_empty(value.get("text"))) if kind == "guardContent" else {}
+    if kind == "citationsContent":
+        return _cited_part(value)
+    if kind == "guardContent":
+        return _guarded_part(value)
+    return None
+
+
+def _cited_part(value: Part) -> Part | None:
+    """Convert a `citationsContent` block into a text part. Returns None unless it is all text."""
+    texts = _texts(value.get("content"))
+    if not texts:
+        return None
+    if len(texts) == 1:  # Several texts stay in the block too, to record where they were split.
+        value = {name: each for name, each in value.items() if name != "content"}
+    return {"type": "text", "text": "".join(texts), "bedrock": {"citationsContent": value}}
+
+
+def _guarded_part(value: Part) -> Part | None:
+    """Convert a `guardContent` block into a text or file part. Returns None if it is neither."""
+    guarded = dict(object_or_empty(value.get("text")))
     if isinstance(text := guarded.pop("text", None), str):
-        return {"type": "text", "text": text, "bedrock": {kind: guarded}}
-    image = object_or_empty(value.get("image")) if kind == "guardContent" else {}
-    file = _file_part("image", image)
-    return file and {**file, "bedrock": {kind: {}}}
+        return {"type": "text", "text": text, "bedrock": {"guardContent": guarded}}
+    file = _file_part("image", object_or_empty(value.get("image")))
+    return {**file, "bedrock": {"guardContent": {}}} if file else None
 
 
 def _with_rest(part: Part, value: Part, *known: str) -> Part:
@@ -188,18 +201,18 @@ def detect_style(message: dict[str, Any]) -> None:
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
     """The `Message` that such parts came from."""
-    return {"role": message["role"], "content": [_block_again(part) for part in message["parts"]]}
+    return {"role": message["role"], "content": [_rebuild_block(part) for part in message["parts"]]}
 
 
-def _block_again(part: Part) -> Part:
+def _rebuild_block(part: Part) -> Part:
     kind, rest = part["type"], object_or_empty(part.get("bedrock"))
     if kind == "text":
-        return _text_again(part["text"], rest)
+        return _rebuild_text(part["text"], rest)
     if kind == "tool_call":
         call = {"toolUseId": part["tool_call_id"], "name": part["name"], "input": part["input"]}
         return {"toolUse": {**call, **rest}}
     if kind == "tool_result":
-        result = {"toolUseId": part["tool_call_id"], "content": _content_again(part["output"])}
+        result = {"toolUseId": part["tool_call_id"], "content": _rebuild_content(part["output"])}
         if "is_error" in part:
             result["status"] = "error" if part["is_error"] else "success"
         return {"toolResult": {**result, **rest}}
@@ -209,12 +222,12 @@ def _block_again(part: Part) -> Part:
     if kind == "redacted_thinking":
         return {"reasoningContent": {"redactedContent": part["data"]}}
     if kind == "search_result":
-        return {"searchResult": {**fields, "content": _content_again(part["content"])}}
+        return {"searchResult": {**fields, "content": _rebuild_content(part["content"])}}
     if kind == "document":
         given = part["source"]
         source = {"text": given.get("data")}
         if "content" in given:
-            source = {"content": _content_again(given["content"])}
+            source = {"content": _rebuild_content(given["content"])}
         return {"document": {"name": part["title"], "source": source, **rest}}
     if kind == "file":
         media = Media("", part["mediaType"], part.get("data", ""), part.get("url", ""))
@@ -222,31 +235,34 @@ def _block_again(part: Part) -> Part:
     return fields
 
 
-def _text_again(text: str, rest: Part) -> Part:
+def _rebuild_text(text: str, rest: Part) -> Part:
     if "guardContent" in rest:
         return {"guardContent": {"text": {**object_or_empty(rest["guardContent"]), "text": text}}}
     if "citationsContent" in rest:
         cited = object_or_empty(rest["citationsContent"])
-        is_whole = "".join(_texts(cited.get("content"))) == text
-        return {"citationsContent": cited if is_whole else {**cited, "content": [{"text": text}]}}
-    return ("json" in rest and decoded_object(text)) or {"text": text}
+        is_unchanged = "".join(_texts(cited.get("content"))) == text
+        return {
+            "citationsContent": cited if is_unchanged else {**cited, "content": [{"text": text}]}
+        }
+    json_block = decoded_object(text) if "json" in rest else None
+    return json_block or {"text": text}
 
 
-def _content_again(output: Any) -> list[Part]:
+def _rebuild_content(output: Any) -> list[Part]:
     if isinstance(output, list):
-        return [_block_again(part) for part in output]
+        return [_rebuild_block(part) for part in output]
     return [{"text": output} if isinstance(output, str) else {"json": output}]
 
 
 def _file_block(media: Media, rest: Part) -> Part:
     family = media.mime.partition("/")[0]
-    made: Part = {"format": BEDROCK_FORMATS[media.mime]} if media.mime in BEDROCK_FORMATS else {}
-    made["source"] = {"s3Location": {"uri": media.url}} if media.url else {"bytes": media.data}
+    file: Part = {"format": BEDROCK_FORMATS[media.mime]} if media.mime in BEDROCK_FORMATS else {}
+    file["source"] = {"s3Location": {"uri": media.url}} if media.url else {"bytes": media.data}
     if "guardContent" in rest:
-        return {"guardContent": {"image": made}}
+        return {"guardContent": {"image": file}}
     if family in _FILES:
-        return {family: {**made, **rest}}
-    return {"document": {**made, "name": media.name, **rest}}
+        return {family: {**file, **rest}}
+    return {"document": {**file, "name": media.name, **rest}}
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
@@ -266,7 +282,9 @@ class _Writer:
         self.messages: list[dict[str, Any]] = []
         self._rules = rules
         self._omitted = omitted
-        self._has_own_features = not rules.model.name or rules.model.provider in _WITH_OWN_FEATURES
+        self._has_all_features = (
+            not rules.model.name or rules.model.provider in _FULL_FEATURE_PROVIDERS
+        )
         self._is_unknown = rules.model.media is None  # such as the ARN of an inference profile
         self._last: list[Piece] = []
         """The last piece of the last message, if there is one."""
@@ -287,7 +305,7 @@ class _Writer:
         blocks = self._blocks(turn.pieces, speaker)
         if speaker == USER and all("cachePoint" in block for block, _ in blocks):
             blocks.insert(0, ({"text": left_out(turn.pieces)}, turn.pieces[0]))
-        self._say(speaker, blocks)
+        self._add_blocks(speaker, blocks)
         files_after: list[Piece] = []
         if turn.results:
             results = [self._result(result, files_after) for result in turn.results]
@@ -295,7 +313,7 @@ class _Writer:
             self._omitted.add_joined(turn.results)
             self._last = turn.results[-1:]
         if files_after and all(call.results for call in turn.calls):
-            self._say(
+            self._add_blocks(
                 USER, [({"text": MEDIA_TEXT}, files_after[0]), *self._blocks(files_after, USER)]
             )
 
@@ -312,7 +330,7 @@ class _Writer:
         while blocks and blocks[-1][1].kind == REASONING and not self._rules.is_history:
             self._omitted.add(blocks.pop()[1], "reasoning_dropped", "reasoning that led to nothing")
         # Calls come last, or after what follows them the results seem missing.
-        if not any(piece.kind == REASONING or _is_own(piece) for _, piece in blocks[1:]):
+        if not any(piece.kind == REASONING or _is_from_bedrock(piece) for _, piece in blocks[1:]):
             blocks.sort(key=lambda each: each[1].kind == CALL)
         kinds = {kind for block, _ in blocks for kind in block}
         if "document" in kinds and "text" not in kinds:
@@ -322,10 +340,10 @@ class _Writer:
             )
         return blocks
 
-    def _say(self, speaker: str, blocks: list[tuple[Part, Piece]]) -> None:
-        said = [block for block, _ in blocks if "cachePoint" not in block]
+    def _add_blocks(self, speaker: str, blocks: list[tuple[Part, Piece]]) -> None:
+        content_blocks = [block for block, _ in blocks if "cachePoint" not in block]
         count = len(self.messages)
-        content = self._open_content(speaker, bool(said))
+        content = self._open_content(speaker, bool(content_blocks))
         if blocks and content is not self.system:
             pieces = [piece for _, piece in blocks]
             self._omitted.add_joined([*(self._last if content else ()), *pieces])
@@ -344,7 +362,7 @@ class _Writer:
             else:
                 self._add_cache_point(content, block, piece)
 
-    def _open_content(self, speaker: str, says_more: bool) -> list[Part]:
+    def _open_content(self, speaker: str, has_content: bool) -> list[Part]:
         """The list to which the speaker's next blocks are added."""
         if speaker == SYSTEM and not self._rules.is_history:
             return self.system
@@ -354,11 +372,11 @@ class _Writer:
         content: list[Part] = []
         if last and last["role"] == speaker:
             content = last["content"]
-            if not (says_more and self._rules.results_alone and "toolResult" in content[0]):
+            if not (has_content and self._rules.results_alone and "toolResult" in content[0]):
                 return content
             self.messages.append({"role": ASSISTANT, "content": [{"text": RECEIVED_TEXT}]})
             content = []
-        if says_more:
+        if has_content:
             self.messages.append({"role": speaker, "content": content})
         return content
 
@@ -382,27 +400,23 @@ class _Writer:
     def _block(self, piece: Piece, speaker: str) -> Part | str:
         """The block of a piece, or why there is none."""
         part = piece.part
-        rest = object_or_empty(part.get("bedrock")) if _is_own(piece) else {}
+        rest = object_or_empty(part.get("bedrock")) if _is_from_bedrock(piece) else {}
         if piece.kind == TEXT:
-            return _text_again(piece.text, rest)
+            return _rebuild_text(piece.text, rest)
         if piece.kind == CALL:
             call = {"toolUseId": piece.call_id, "name": piece.name}
             return {"toolUse": {**call, "input": input_object(piece.value), **rest}}
         if piece.kind == REASONING:
             return self._reasoning(piece) if speaker == ASSISTANT else {"text": piece.text}
-        if "cachePoint" in part and not (self._has_own_features or self._is_unknown):
+        if "cachePoint" in part and not (self._has_all_features or self._is_unknown):
             return "the model takes no cache point"
         if part["type"] == "bedrock":
-            return _block_again(part)
-        media = piece.media
-        if speaker == USER and media and (_is_own(piece) or _is_carried(media)):
-            is_kept = _is_own(piece) and "format" in rest  # one that the store does not know
-            return self._named(_block_again(part) if is_kept else _file_block(media, rest), piece)
-        if speaker == USER and part["type"] in ("document", "search_result") and _is_own(piece):
-            return self._named(_block_again(part), piece)
+            return _rebuild_block(part)
+        if speaker == USER and (block := _attachment_block(piece, rest)) is not None:
+            return self._with_valid_name(block, piece)
         return f"Bedrock's messages cannot hold {part['type']} of this kind"
 
-    def _named(self, block: Part, piece: Piece) -> Part:
+    def _with_valid_name(self, block: Part, piece: Piece) -> Part:
         """A document with a name that Bedrock takes, and that no earlier one has."""
         given = object_or_empty(block.get("document")).get("name")
         if not isinstance(given, str) or self._rules.is_history:
@@ -414,7 +428,7 @@ class _Writer:
             self._names[base] += 1
             name = f"{base} ({self._names[base] + earlier.count(base)})"
         self._names[name] += 1
-        if name != given and _is_own(piece):
+        if name != given and _is_from_bedrock(piece):
             self._omitted.add(piece, "renamed", "a document's name that Bedrock refuses is changed")
         return {"document": {**block["document"], "name": name}}
 
@@ -422,14 +436,16 @@ class _Writer:
         """Converse does not say which model answered, so the kind of reasoning has to."""
         signature, model = piece.signature, self._rules.model
         if signature is None:
-            is_taken = _is_own(piece) and not piece.is_refused and self._rules.unsigned_reasoning
-            if self._rules.is_history or is_taken:
+            is_accepted = (
+                _is_from_bedrock(piece) and not piece.is_refused and self._rules.unsigned_reasoning
+            )
+            if self._rules.is_history or is_accepted:
                 return {"reasoningContent": {"reasoningText": {"text": piece.text}}}
             return "reasoning without a signature for this model"
-        is_writer = _is_own(piece) and "model" in piece.message["metadata"]
-        may_be_claude = not model.name or (_is_own(piece) and self._is_unknown)
+        is_from_this_model = _is_from_bedrock(piece) and "model" in piece.message["metadata"]
+        may_be_claude = not model.name or (_is_from_bedrock(piece) and self._is_unknown)
         is_claude = may_be_claude or model.provider == "anthropic"
-        if signature.provider != "anthropic" or not (is_claude or is_writer):
+        if signature.provider != "anthropic" or not (is_claude or is_from_this_model):
             return "reasoning with the signature of another model"
         if signature.is_redacted:
             return {"reasoningContent": {"redactedContent": signature.value}}
@@ -438,40 +454,59 @@ class _Writer:
 
     def _result(self, result: Piece, files_after: list[Piece]) -> Part:
         """A result's block. Media that the model may not take there goes to `files_after`."""
-        part, is_own = result.part, _is_own(result) and "tool_call_id" in result.part
-        made: Part = {"toolUseId": result.call_id, "content": self._content(result, files_after)}
-        if is_own:
-            made |= object_or_empty(part.get("bedrock"))
-        if (is_own and "is_error" in part) or (result.is_error and self._has_own_features):
-            made["status"] = "error" if result.is_error else "success"
-        return {"toolResult": made}
+        part, is_native = result.part, _is_from_bedrock(result) and "tool_call_id" in result.part
+        block: Part = {"toolUseId": result.call_id, "content": self._content(result, files_after)}
+        if is_native:
+            block |= object_or_empty(part.get("bedrock"))
+        if (is_native and "is_error" in part) or (result.is_error and self._has_all_features):
+            block["status"] = "error" if result.is_error else "success"
+        return {"toolResult": block}
 
     def _content(self, result: Piece, files_after: list[Piece]) -> list[Part]:
         value = result.value
         is_foreign = has_foreign_media(result, lambda item: item.get("type") != "text")
-        if _is_own(result) and is_foreign:
+        if _is_from_bedrock(result) and is_foreign:
             self._omitted.add(result, "converted", "media of a result sent in blocks of its own")
-        elif _is_own(result) and isinstance(value, list):
-            blocks = [self._named(block, result) for block in _content_again(value)]
-            if said := [block for block in blocks if str(block.get("text", "-")).strip()]:
-                return said
+        elif _is_from_bedrock(result) and isinstance(value, list):
+            blocks = [self._with_valid_name(block, result) for block in _rebuild_content(value)]
+            if not_blank := [block for block in blocks if str(block.get("text", "-")).strip()]:
+                return not_blank
         found = contents(result)
         if isinstance(found, str):
-            is_object = isinstance(value, dict) and _is_own(result)
+            is_object = isinstance(value, dict) and _is_from_bedrock(result)
             return [{"json": value} if is_object else {"text": found}]
+        return self._content_with_media(found, files_after)
+
+    def _content_with_media(self, pieces: list[Piece], files_after: list[Piece]) -> list[Part]:
+        """Write the blocks for a tool result's text, and for its images if the model accepts them
+        there. All other media is appended to `files_after`."""
         inside: list[Piece] = []
-        for piece in found:
+        for piece in pieces:
             is_image = piece.media is not None and piece.media.kind == "image"
-            is_inside = piece.kind == TEXT or (is_image and self._has_own_features)
-            (inside if is_inside else files_after).append(piece)
+            if piece.kind == TEXT or (is_image and self._has_all_features):
+                inside.append(piece)
+            else:
+                files_after.append(piece)
         return [block for block, _ in self._blocks(inside, USER)] or [{"text": MEDIA_TEXT}]
 
 
-def _is_carried(media: Media) -> bool:
+def _attachment_block(piece: Piece, rest: Part) -> Part | None:
+    """Write the block for a file, a document or a search result, or return None if Bedrock does not
+    accept it. `rest` contains the block's Bedrock-only fields."""
+    part, media, is_from_bedrock = piece.part, piece.media, _is_from_bedrock(piece)
+    if media and (is_from_bedrock or _is_supported(media)):
+        has_unknown_format = is_from_bedrock and "format" in rest
+        return _rebuild_block(part) if has_unknown_format else _file_block(media, rest)
+    if is_from_bedrock and part["type"] in ("document", "search_result"):
+        return _rebuild_block(part)
+    return None
+
+
+def _is_supported(media: Media) -> bool:
     return media.mime in BEDROCK_FORMATS and bool(media.data or media.url.startswith("s3://"))
 
 
-def _is_own(piece: Piece) -> bool:
+def _is_from_bedrock(piece: Piece) -> bool:
     return source_format(piece.message) == "bedrock"
 
 

@@ -77,10 +77,10 @@ def _part(given: Part, counts: Counter[str], field: str) -> Part:
     part = {name: value for name, value in _in_camel(given).items() if value is not None}
     part.pop("type", None)
     signature = part.pop("thoughtSignature", None)
-    made = _canonical(part, counts, field)
+    parsed = _canonical(part, counts, field)
     if signature is not None:
-        made["thoughtSignature"] = signature
-    return made
+        parsed["thoughtSignature"] = signature
+    return parsed
 
 
 def _canonical(part: Part, counts: Counter[str], field: str) -> Part:
@@ -93,10 +93,10 @@ def _canonical(part: Part, counts: Counter[str], field: str) -> Part:
         call_id = call.get("id") or _id_by_name(name, counts)
         value = call.get("args") or {}
         return {"type": "tool_call", "tool_call_id": call_id, "name": name, "input": value}
-    if isinstance(answer := part.get("functionResponse"), dict):
-        name = require_text(answer.get("name"), f"{field}.functionResponse.name")
-        call_id = answer.get("id") or _id_by_name(name, counts)
-        output = _output(answer)
+    if isinstance(response := part.get("functionResponse"), dict):
+        name = require_text(response.get("name"), f"{field}.functionResponse.name")
+        call_id = response.get("id") or _id_by_name(name, counts)
+        output = _output(response)
         return {"type": "tool_result", "tool_call_id": call_id, "name": name, "output": output}
     for name in ("functionCall", "functionResponse"):
         if name in part:
@@ -112,15 +112,15 @@ def _file(part: Part) -> Part | None:
     for field, where, name in (("inlineData", "data", "data"), ("fileData", "fileUri", "url")):
         if isinstance(data := part.get(field), dict):
             data = _in_camel(data)
-            made = {"type": "file", "mediaType": data.get("mimeType") or "", name: data.get(where)}
+            file = {"type": "file", "mediaType": data.get("mimeType") or "", name: data.get(where)}
             title = data.get("displayName")
-            return {**made, "filename": title} if isinstance(title, str) else made
+            return {**file, "filename": title} if isinstance(title, str) else file
     return None
 
 
-def _output(answer: Part) -> Any:
+def _output(function_response: Part) -> Any:
     """The object that a function returned. With files it is a list: a text, and the files."""
-    response, parts = answer.get("response"), answer.get("parts")
+    response, parts = function_response.get("response"), function_response.get("parts")
     given = parts if isinstance(parts, list) else ()
     files = [file for part in given if isinstance(part, dict) and (file := _file(_in_camel(part)))]
     if not files:
@@ -147,39 +147,41 @@ def detect_style(content: dict[str, Any]) -> str | None:
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
     """The `Content` that such parts usually came from."""
     counts: Counter[str] = Counter()
-    parts = [_part_again(part, counts) for part in message["parts"]]
+    parts = [_rebuild_part(part, counts) for part in message["parts"]]
     role = MODEL if message["role"] == ASSISTANT else message["role"]
-    made = {"role": USER if role == "tool" else role, "parts": parts}
-    return _in_snake(made) if style == "snake" else made
+    content = {"role": USER if role == "tool" else role, "parts": parts}
+    return _in_snake(content) if style == "snake" else content
 
 
-def _part_again(part: Part, counts: Counter[str]) -> Part:
+def _rebuild_part(part: Part, counts: Counter[str]) -> Part:
     kind = part["type"]
-    made: Part
+    rebuilt: Part
     if kind == "text":
-        made = {"text": part["text"]}
+        rebuilt = {"text": part["text"]}
     elif kind == "reasoning":
-        made = {"text": part["text"], "thought": True}
+        rebuilt = {"text": part["text"], "thought": True}
     elif kind == "tool_call":
         call_id, name = part["tool_call_id"], part["name"]
-        made = {"functionCall": _named(call_id, name, counts, {"args": part["input"]})}
+        rebuilt = {"functionCall": _named(call_id, name, counts, {"args": part["input"]})}
     elif kind == "tool_result":
         call_id, name = part["tool_call_id"], part.get("name", "")
-        made = {"functionResponse": _named(call_id, name, counts, _response_again(part["output"]))}
+        rebuilt = {
+            "functionResponse": _named(call_id, name, counts, _rebuild_response(part["output"]))
+        }
     elif kind == "file":
-        made = _file_again(part)
+        rebuilt = _rebuild_file(part)
     else:
-        made = {name: value for name, value in part.items() if name != "type"}
+        rebuilt = {name: value for name, value in part.items() if name != "type"}
     if "thoughtSignature" in part:
-        made["thoughtSignature"] = part["thoughtSignature"]
-    return made
+        rebuilt["thoughtSignature"] = part["thoughtSignature"]
+    return rebuilt
 
 
-def _response_again(output: Any) -> Part:
+def _rebuild_response(output: Any) -> Part:
     if not isinstance(output, list) or not all(_is_content(part) for part in output):
         return {"response": output}
     text = output[0].get("text", "")
-    files = [_file_again(part) for part in output[1:]]
+    files = [_rebuild_file(part) for part in output[1:]]
     return {"response": decoded_object(text) or {"output": text}, "parts": files}
 
 
@@ -187,13 +189,13 @@ def _is_content(part: Any) -> bool:
     return isinstance(part, dict) and ("text" in part or "mediaType" in part)
 
 
-def _file_again(part: Part) -> Part:
-    made = {"mimeType": part["mediaType"]}
+def _rebuild_file(part: Part) -> Part:
+    fields = {"mimeType": part["mediaType"]}
     if "filename" in part:
-        made["displayName"] = part["filename"]
+        fields["displayName"] = part["filename"]
     if "url" in part:
-        return {"fileData": {"fileUri": part["url"], **made}}
-    return {"inlineData": {"data": part.get("data"), **made}}
+        return {"fileData": {"fileUri": part["url"], **fields}}
+    return {"inlineData": {"data": part.get("data"), **fields}}
 
 
 def _named(call_id: str, name: str, counts: Counter[str], payload: Part) -> Part:
@@ -226,22 +228,18 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
         if turn.speaker == SYSTEM and rules.system_messages != "anywhere":
             if before:
                 raise CrossesBoundary
-            for piece in turn.pieces:
-                if piece.kind != TEXT:
-                    omitted.add_dropped(piece, "Gemini's system instruction holds text only")
-                else:
-                    system.append(_own_part(piece, rules, omitted) or {"text": piece.text})
+            system += _system_parts(turn, rules, omitted)
         elif turn.speaker == ASSISTANT:
-            _answer(turn, rules, omitted, contents)
+            _add_model_turn(turn, rules, omitted, contents)
         else:
             parts = _parts(turn.pieces, rules, omitted) or [{"text": left_out(turn.pieces)}]
-            _say(contents, _Content(turn.speaker, list(turn.pieces), parts), rules)
+            _add_content(contents, _Content(turn.speaker, list(turn.pieces), parts), rules)
     written = [_content(each, omitted) for each in contents if each is not before]
     if written:
         ends = contents[-1].pieces[:1] + contents[-1].pieces[-1:]
         boundary.of_dialect = (
             contents[-1].role,
-            [(each.kind, each.original and {}) for each in ends],
+            [(each.kind, None if each.original is None else {}) for each in ends],
         )
     return {"system_instruction": {"parts": system} if system else None, "contents": written}
 
@@ -252,10 +250,23 @@ class _Content(msgspec.Struct, gc=False):
     parts: list[Part]
 
 
+def _system_parts(turn: Turn, rules: Rules, omitted: Omissions) -> list[Part]:
+    """Write a system turn's text for `system_instruction`. Other parts are dropped and reported."""
+    parts = []
+    for piece in turn.pieces:
+        if piece.kind != TEXT:
+            omitted.add_dropped(piece, "Gemini's system instruction holds text only")
+        else:
+            parts.append(_unchanged_part(piece, rules, omitted) or {"text": piece.text})
+    return parts
+
+
 def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Content:
     """Stands for the last content before a seam. It has no parts, and of its first and last piece
-    only what `_say` reads."""
-    return _Content(role, [Piece(kind, {}, {}, 0, original=came) for kind, came in ends], [])
+    only what `_add_content` reads."""
+    return _Content(
+        role, [Piece(kind, {}, {}, 0, original=original) for kind, original in ends], []
+    )
 
 
 def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
@@ -265,44 +276,55 @@ def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
     return {"role": content.role, "parts": content.parts, **fields}
 
 
-def _say(contents: list[_Content], said: _Content, rules: Rules) -> None:
+def _add_content(contents: list[_Content], new: _Content, rules: Rules) -> None:
     """Add parts; in a request, those of one speaker are one content. Responses stay alone in
     theirs. What came in this format stays as it came, but a call must follow a user's content."""
     last = contents[-1] if contents and not rules.is_history else None
-    joins = False
-    if last and last.role == said.role:
-        before, first = last.pieces[-1] if last.pieces else None, said.pieces[0]
-        if before is None or before.original is None or first.original is None:
-            joins = before is None or last.pieces[0].kind != RESULT
-        else:
-            joins = before.message is first.message or any(one.kind == CALL for one in said.pieces)
-    if last and joins:
+    if last and last.role == new.role and _joins(last, new):
         if not last.parts:
             raise CrossesBoundary
-        last.pieces.extend(said.pieces)
-        last.parts.extend(said.parts)
-        if any(one.kind == CALL for one in said.pieces):  # The model may have spoken before, too.
-            _say(contents, contents.pop(), rules)
-    elif said.parts:
-        contents.append(said)
+        last.pieces.extend(new.pieces)
+        last.parts.extend(new.parts)
+        if any(one.kind == CALL for one in new.pieces):  # The model may have spoken before, too.
+            _add_content(contents, contents.pop(), rules)
+    elif new.parts:
+        contents.append(new)
 
 
-def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Content]) -> None:
+def _joins(last: _Content, new: _Content) -> bool:
+    """Whether `new` is merged into the previous content, `last`, which has the same role."""
+    if not last.pieces:  # It contains only media that was moved out of function responses.
+        return True
+    before, first = last.pieces[-1], new.pieces[0]
+    if before.original is None or first.original is None:
+        return last.pieces[0].kind != RESULT  # Function responses share a content with nothing.
+    # The client's own contents stay separate, but Gemini rejects a call after a model's content.
+    return before.message is first.message or any(one.kind == CALL for one in new.pieces)
+
+
+def _add_model_turn(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Content]) -> None:
     parts = _parts(turn.pieces, rules, omitted)
     calls = turn.calls
-    sent = [part for part in parts if _field(part, "functionCall")]
-    if sent and rules.calls_need_signature and not _field(sent[0], "thoughtSignature"):
-        sent[0]["thoughtSignature"] = SKIPPED_SIGNATURE
+    call_parts = [part for part in parts if _field(part, "functionCall")]
+    if call_parts and rules.calls_need_signature and not _field(call_parts[0], "thoughtSignature"):
+        call_parts[0]["thoughtSignature"] = SKIPPED_SIGNATURE
         omitted.add_message(
             calls[0].message, "placeholder_added", "a stand-in signature added", calls[0].position
         )
     if turn.pieces:
-        _say(contents, _Content(MODEL, list(turn.pieces), parts), rules)
-    if not calls:
-        return
+        _add_content(contents, _Content(MODEL, list(turn.pieces), parts), rules)
+    if calls:
+        _add_responses(turn, call_parts, rules, omitted, contents)
+
+
+def _add_responses(
+    turn: Turn, call_parts: list[Part], rules: Rules, omitted: Omissions, contents: list[_Content]
+) -> None:
+    """Append a content with the turn's function responses, in the order of the calls, and another
+    with their media. `call_parts` are the calls as they were written."""
     responses = _Content(USER, [], [])
     files_after: list[Part] = []
-    for call, part in zip_longest(calls, sent):
+    for call, part in zip_longest(turn.calls, call_parts):
         has_id = "id" in _field(part, "functionCall") if part else rules.ids_in_calls
         for result in call.results:
             response, media = _response(result, has_id, rules, omitted)
@@ -314,7 +336,7 @@ def _answer(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Conten
             omitted.add_message(result.message, "moved", "sent in the order of the calls")
     if responses.parts:
         contents.append(responses)
-    if files_after and all(call.results for call in calls):
+    if files_after and all(call.results for call in turn.calls):
         contents.append(_Content(USER, [], files_after))
 
 
@@ -326,10 +348,10 @@ def _field(part: Part, name: str) -> Any:
 def _parts(pieces: list[Piece], rules: Rules, omitted: Omissions) -> list[Part]:
     parts = []
     for piece in pieces:
-        if piece.original and (part := _own_part(piece, rules, omitted)) is not None:
+        if piece.original and (part := _unchanged_part(piece, rules, omitted)) is not None:
             parts.append(part)
             continue
-        part = _sent(piece, rules)
+        part = _converted_part(piece, rules)
         if part is None:
             omitted.add_dropped(
                 piece, f"Gemini's contents cannot hold {piece.part['type']} of this kind"
@@ -346,7 +368,7 @@ def _original_part(piece: Piece) -> Part | None:
     return without_nulls(parts[piece.position]) if piece.position < len(parts) else None
 
 
-def _own_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
+def _unchanged_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
     """A part as it came, without what only its writer takes if that is another model."""
     part = _original_part(piece) if omitted.is_as_it_came(piece) else None
     if part is None or (piece.kind == REASONING and (piece.is_refused or piece.by_other_model)):
@@ -364,7 +386,7 @@ def _own_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
     return part
 
 
-def _sent(piece: Piece, rules: Rules) -> Part | None:
+def _converted_part(piece: Piece, rules: Rules) -> Part | None:
     if piece.kind == TEXT:
         return {"text": piece.text}
     if piece.kind == REASONING:
@@ -396,26 +418,29 @@ def _response(
 ) -> tuple[Part, list[Part]]:
     """A function's response, which is an object, and the media that has to follow it. It has an id
     if its call has one."""
-    own = _original_part(result)
-    if own is not None and omitted.is_as_it_came(result):
-        answer = _field(own, "functionResponse")
-        has_files = bool(answer.get("parts")) and not rules.ids_in_calls  # since Gemini 3
-        if isinstance(answer.get("response"), dict) and not has_files:
-            if has_id and "id" in answer:
-                answer["id"] = result.call_id
-            elif not has_id and answer.pop("id", None):
-                omitted.add_message(
-                    result.message, "field_dropped", "call id left out", result.position
-                )
-            return own, []
+    original = _original_part(result)
+    if original is not None and omitted.is_as_it_came(result):
+        response = _field(original, "functionResponse")
+        has_files = bool(response.get("parts")) and not rules.ids_in_calls  # since Gemini 3
+        if isinstance(response.get("response"), dict) and not has_files:
+            _match_call_id(response, result, has_id, omitted)
+            return original, []
     value = result.value
     text, pieces = text_and_media(result)
     media = _parts(pieces, rules, omitted)
     if media:
         omitted.add(result, "moved", "media of a result sent in a user's message")
-    elif own is not None:
+    elif original is not None:
         omitted.add(result, "converted", "an output sent in an object")
     if not isinstance(value, dict) or not value or pieces:
         value = {"error" if result.is_error else "output": text}
-    answer = {"name": result.name, "response": value}
-    return {"functionResponse": {"id": result.call_id, **answer} if has_id else answer}, media
+    response = {"name": result.name, "response": value}
+    return {"functionResponse": {"id": result.call_id, **response} if has_id else response}, media
+
+
+def _match_call_id(response: Part, result: Piece, has_id: bool, omitted: Omissions) -> None:
+    """Update the `id` of a function response, or remove it if the call is sent without an id."""
+    if has_id and "id" in response:
+        response["id"] = result.call_id
+    elif not has_id and response.pop("id", None):
+        omitted.add_message(result.message, "field_dropped", "call id left out", result.position)

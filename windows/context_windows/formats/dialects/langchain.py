@@ -103,7 +103,8 @@ def detect_style(message: dict[str, Any]) -> str | None:
     data = message_fields(message)
     words = ["flat"] if data is message else ["lc"] if data is message.get("kwargs") else []
     content = data.get("content")
-    words += ["reasoning"] * len(_reasoning(data))
+    if _reasoning(data):
+        words.append("reasoning")
     if isinstance(content, list):
         is_call = (isinstance(block, dict) and block.get("type") == "tool_use" for block in content)
         words += ["list", "calls"] if any(is_call) else ["list"]
@@ -123,14 +124,7 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
         data |= {"content": part["output"], "tool_call_id": part["tool_call_id"]}
         data |= {"artifact": None, "status": status}
     else:
-        if "reasoning" in words and parts[0]["type"] == "reasoning" and len(parts[0]) == 2:
-            data["additional_kwargs"] = {"reasoning_content": parts[0]["text"]}
-            parts = parts[1:]
-        blocks = [part for part in parts if part["type"] != "tool_call"]
-        if "calls" in words:
-            blocks = [_call_block(part) if part["type"] == "tool_call" else part for part in parts]
-        is_text = "list" not in words and len(blocks) == 1 and blocks[0].keys() == {"type", "text"}
-        data["content"] = blocks[0]["text"] if is_text else blocks or ""
+        data |= _rebuild_content(parts, words)
     if kind == "ai":
         calls = [part for part in parts if part["type"] == "tool_call"]
         data |= _calls([(part["tool_call_id"], part["name"], part["input"]) for part in calls])
@@ -142,6 +136,21 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     return data if "flat" in words else {"type": kind, "data": data}
 
 
+def _rebuild_content(parts: list[Part], words: list[str]) -> dict[str, Any]:
+    """Convert parts back into the field `content`, and into `additional_kwargs` if the reasoning
+    was there. `words` are the words of the style from `detect_style`."""
+    data: dict[str, Any] = {}
+    if "reasoning" in words and parts[0]["type"] == "reasoning" and len(parts[0]) == 2:
+        data["additional_kwargs"] = {"reasoning_content": parts[0]["text"]}
+        parts = parts[1:]
+    blocks = [part for part in parts if part["type"] != "tool_call"]
+    if "calls" in words:
+        blocks = [_call_block(part) if part["type"] == "tool_call" else part for part in parts]
+    is_text = "list" not in words and len(blocks) == 1 and blocks[0].keys() == {"type", "text"}
+    data["content"] = blocks[0]["text"] if is_text else blocks or ""
+    return data
+
+
 def _call_block(part: Part) -> Part:
     call_id, name = part["tool_call_id"], part["name"]
     return {"type": "tool_use", "id": call_id, "name": name, "input": part["input"]}
@@ -149,25 +158,27 @@ def _call_block(part: Part) -> Part:
 
 def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
     """Calls by whether their arguments are an object: one other in `tool_calls` breaks the list."""
-    made: dict[str, list[Part]] = {"tool_calls": [], "invalid_tool_calls": []}
+    fields: dict[str, list[Part]] = {"tool_calls": [], "invalid_tool_calls": []}
     for call_id, name, value in calls:
         if isinstance(value, str):
             value = decoded_object(value) or value
         call: Part = {"name": name, "args": value, "id": call_id}
         if isinstance(value, dict):
-            made["tool_calls"].append({**call, "type": "tool_call"})
+            fields["tool_calls"].append({**call, "type": "tool_call"})
         else:
             text = value if isinstance(value, str) else compact(value)
             call |= {"args": text, "error": None, "type": "invalid_tool_call"}
-            made["invalid_tool_calls"].append(call)
-    return made
+            fields["invalid_tool_calls"].append(call)
+    return fields
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"messages": […]}`, for `messages_from_dict`."""
     messages: list[dict[str, Any]] = []
     for turn in grouped.turns:
-        if turn.pieces and (data := _own_data(turn, omitted) or _data(turn, omitted)):
+        if turn.pieces and (
+            data := _unchanged_data(turn, omitted) or _converted_data(turn, omitted)
+        ):
             messages.append({"type": data["type"], "data": data})
         results = [result for call in turn.calls for result in call.results]
         if rules.ids_in_calls and all(result.original is not None for result in results):
@@ -176,17 +187,17 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     return {"messages": messages}
 
 
-_OF_CHUNKS = ("tool_call_chunks", "chunk_position", "metadata")
+_NOT_SENT = ("tool_call_chunks", "chunk_position", "metadata")
 """Members that a whole message has not. The last is the store's."""
 
 
 def _fields(original: dict[str, Any]) -> dict[str, Any]:
     return {
-        name: value for name, value in message_fields(original).items() if name not in _OF_CHUNKS
+        name: value for name, value in message_fields(original).items() if name not in _NOT_SENT
     }
 
 
-def _own_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
+def _unchanged_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message as it came, if the turn is all of that message, unchanged."""
     original = sole_original(turn.pieces)
     if original is None or len(turn.pieces) != len(turn.pieces[0].message["parts"]):
@@ -208,22 +219,13 @@ def _own_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     return None if data.get("invalid_tool_calls") and are_objects else data
 
 
-def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
+def _converted_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
     omitted.add_joined(turn.pieces)
     original = sole_original(turn.pieces)
     data = _fields(original) if original else {}
     extra = object_or_empty(data.get("additional_kwargs"))
-    pieces = turn.pieces
-    if extra.get("reasoning_content") and pieces[0].position == 0:
-        pieces = pieces[1:]
-    blocks = [made for piece in pieces if (made := _block(piece, omitted)) is not None]
-    content: Any = blocks
-    is_list = blocks and isinstance(data.get("content"), list)
-    if not is_list and all(block["type"] == "text" and len(block) == 2 for block in blocks):
-        content = "\n\n".join(block["text"] for block in blocks)
-    if not content and turn.speaker == USER:
-        content = left_out(turn.pieces)
+    content = _content(turn, data, extra, omitted)
     if not content and not turn.calls:
         return None
     data |= {"type": _TYPES[turn.speaker], "content": content}
@@ -240,6 +242,26 @@ def _data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     return data
 
 
+def _content(
+    turn: Turn, data: dict[str, Any], extra: dict[str, Any], omitted: Omissions
+) -> str | list[Part]:
+    """Write a turn's `content`. Plain text becomes a string, unless the client sent a list.
+
+    `data` contains the fields that the client sent, if any, and `extra` their `additional_kwargs`.
+    """
+    pieces = turn.pieces
+    if extra.get("reasoning_content") and pieces[0].position == 0:
+        pieces = pieces[1:]  # The first part is the reasoning, which stays in `additional_kwargs`.
+    blocks = [block for piece in pieces if (block := _block(piece, omitted)) is not None]
+    content: str | list[Part] = blocks
+    is_list = blocks and isinstance(data.get("content"), list)
+    if not is_list and all(block["type"] == "text" and len(block) == 2 for block in blocks):
+        content = "\n\n".join(block["text"] for block in blocks)
+    if not content and turn.speaker == USER:
+        return left_out(turn.pieces)
+    return content
+
+
 def _block(piece: Piece, omitted: Omissions) -> Part | None:
     part = piece.part
     if piece.kind != CALL and not piece.is_refused and omitted.is_as_it_came(piece):
@@ -249,9 +271,9 @@ def _block(piece: Piece, omitted: Omissions) -> Part | None:
     if piece.kind == CALL:
         return None
     if piece.kind == REASONING:
-        if (made := _thinking(piece)) is None:
+        if (thinking := _thinking(piece)) is None:
             omitted.add(piece, "reasoning_dropped", "reasoning that the model does not take")
-        return made
+        return thinking
     if piece.media:
         return _media(piece.media)
     omitted.add_dropped(piece, f"LangChain's messages cannot hold {part['type']} of this kind")
@@ -265,25 +287,25 @@ def _thinking(piece: Piece) -> Part | None:
 
 
 def _media(media: Media) -> Part:
-    made: Part = {"type": media.kind}
+    block: Part = {"type": media.kind}
     if media.mime and "*" not in media.mime:
-        made["mime_type"] = media.mime
+        block["mime_type"] = media.mime
     if media.data:
-        return {**made, "base64": media.data}
-    return {**made, "url": media.url} if media.url else {**made, "file_id": media.file_id}
+        return {**block, "base64": media.data}
+    return {**block, "url": media.url} if media.url else {**block, "file_id": media.file_id}
 
 
 def _result(result: Piece, omitted: Omissions) -> dict[str, Any]:
-    own = _fields(result.original) if result.original else {}
+    given = _fields(result.original) if result.original else {}
     value: Any = contents(result)
     if not isinstance(value, str):
-        value = [made for piece in value if (made := _block(piece, omitted)) is not None]
-    if own and omitted.is_as_it_came(result) and isinstance(own.get("content"), (str, list)):
-        value = own["content"]
-    elif own:
+        value = [block for piece in value if (block := _block(piece, omitted)) is not None]
+    if given and omitted.is_as_it_came(result) and isinstance(given.get("content"), (str, list)):
+        value = given["content"]
+    elif given:
         omitted.add(result, "converted", "an output rewritten so that the model takes it")
     status = "error" if result.is_error else "success"
-    data = own or {"name": result.name, "status": status}
+    data = given or {"name": result.name, "status": status}
     return {
         "type": "tool",
         "data": {**data, "type": "tool", "content": value, "tool_call_id": result.call_id},

@@ -28,7 +28,7 @@ from context_windows.formats.turns import (
     unknown_fields,
     without_nulls,
 )
-from context_windows.messages.envelopes import unpacked
+from context_windows.messages.envelopes import Envelope, unpacked
 from context_windows.messages.media import read_claims
 from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
 from context_windows.messages.parts import CALL, REASONING, RESULT, TEXT, Piece, envelope_of
@@ -59,7 +59,7 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     """The role and the canonical parts of a message. Its nulls mean "not given"."""
     given = message.get("role", "")
     role = ASSISTANT if given is None else require_text(given, "role")
-    role = ASSISTANT if _once(role) == ASSISTANT else role
+    role = ASSISTANT if _without_repeats(role) == ASSISTANT else role
     if role in ("tool", "function"):
         return "tool", [_tool_result(message, role)]
     content = message.get("content")
@@ -84,7 +84,7 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
     return role, [{"type": "text", "text": ""}]
 
 
-def _once(text: str) -> str:
+def _without_repeats(text: str) -> str:
     """A text without its repetitions. The stream helper of openai 3.75 joins all strings of the
     chunks, also those that each chunk has whole."""
     return text[: (text + text).find(text, 1)] if text else text
@@ -202,7 +202,10 @@ def detect_style(message: dict[str, Any]) -> str | None:
     is_spaced = any(arguments_style(text) for text in texts)
     fields = [field for field in (*_REASONING_FIELDS, "reasoning_details") if message.get(field)]
     fields = [] if fields == ["reasoning_content"] else fields
-    return " ".join(["list"] * is_list + ["spaced"] * is_spaced + fields) or None
+    words = ["list"] if is_list else []
+    if is_spaced:
+        words.append("spaced")
+    return " ".join(words + fields) or None
 
 
 def arguments_style(arguments: Any) -> str | None:
@@ -215,21 +218,30 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     if role == "tool" and len(parts) == 1 and parts[0]["type"] == "tool_result":
         part = parts[0]
         return {"role": role, "tool_call_id": part["tool_call_id"], "content": part["output"]}
-    content = [part for part in parts if _is_content(part, role)]
     words = (style or "").split()
-    in_list = "list" in words
-    answer: dict[str, Any] = {"role": role, "content": content or None}
-    if len(content) == 1 and content[0]["type"] == "text" and not in_list:
-        answer["content"] = content[0]["text"]
-    calls = [_call_again(part, style) for part in parts if part["type"] == "tool_call"]
-    if calls:
-        answer["tool_calls"] = calls
+    content: list[Part] = []
+    calls: list[dict[str, Any]] = []
+    reasoning: dict[str, Any] = {}
     for part in parts:
-        if part["type"] == "reasoning":
-            fields = [word for word in words if word.startswith("reasoning")]
-            for field in fields or ["reasoning_content"]:
-                answer[field] = part.get(field, part["text"])
-    return answer
+        if _is_content(part, role):
+            content.append(part)
+        elif part["type"] == "tool_call":
+            calls.append(_rebuild_call(part, style))
+        elif part["type"] == "reasoning":
+            reasoning = _rebuild_reasoning(part, words)
+    rebuilt: dict[str, Any] = {"role": role, "content": content or None}
+    if len(content) == 1 and content[0]["type"] == "text" and "list" not in words:
+        rebuilt["content"] = content[0]["text"]
+    if calls:
+        rebuilt["tool_calls"] = calls
+    rebuilt |= reasoning
+    return rebuilt
+
+
+def _rebuild_reasoning(part: Part, style_words: list[str]) -> dict[str, Any]:
+    """Convert a reasoning part back into the message fields that the style names."""
+    fields = [word for word in style_words if word.startswith("reasoning")]
+    return {field: part.get(field, part["text"]) for field in fields or ["reasoning_content"]}
 
 
 def _is_content(part: Part, role: str) -> bool:
@@ -237,7 +249,7 @@ def _is_content(part: Part, role: str) -> bool:
     return kind not in ("reasoning", "tool_call") and not (kind == "audio" and role == ASSISTANT)
 
 
-def _call_again(part: Part, style: str | None) -> dict[str, Any]:
+def _rebuild_call(part: Part, style: str | None) -> dict[str, Any]:
     extra = {name: part[name] for name in part if name not in _CALL_FIELDS}
     if part.get("custom"):
         target = {"name": part["name"], "input": part["input"]}
@@ -257,15 +269,15 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     messages: list[dict[str, Any]] = []
     for turn in grouped.turns:
         if turn.speaker == ASSISTANT:
-            messages += _assistant(turn, rules, omitted)
+            messages += _assistant_turn(turn, rules, omitted)
         else:
-            message = _said(turn, rules, omitted)
+            message = _user_or_system_message(turn, rules, omitted)
             if message is not None:
                 messages.append(message)
     return {"messages": messages}
 
 
-def _said(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
+def _user_or_system_message(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
     """A user's or a system message, None if nothing of it can be sent."""
     role, pieces = turn.speaker, turn.pieces
     if role == SYSTEM and turn.message["role"] == "developer":
@@ -273,11 +285,13 @@ def _said(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None
             role = "developer"
         else:
             omitted.add_message(turn.message, "role_changed", "sent as a system message")
-    fields = _own_fields(pieces, rules, omitted)
+    fields = _extra_fields(pieces, rules, omitted)
     is_list = _stays_a_list(pieces, rules, omitted)
     if len(pieces) == 1 and pieces[0].kind == TEXT and not is_list:
         return {"role": role, "content": pieces[0].text, **fields}
-    content = [made for piece in pieces if (made := _sent(piece, role, rules, omitted)) is not None]
+    content = [
+        part for piece in pieces if (part := _request_part(piece, role, rules, omitted)) is not None
+    ]
     if not content and role == USER:
         return {"role": role, "content": left_out(pieces), **fields}
     return {"role": role, "content": content, **fields} if content else None
@@ -295,17 +309,17 @@ def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> 
     return True
 
 
-def _own_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def _extra_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """The members of the pieces' originals beside role, content, reasoning and calls."""
     fields: dict[str, Any] = {}
     for piece in pieces:
         if piece.by_other_model and (name := unknown_fields(piece.message).get("name")):
             fields["name"] = name
         if piece.original is not None and not _WRITTEN.issuperset(piece.original):
-            fields |= request_fields(piece.original, *_WRITTEN, *_OF_ANSWERS)
+            fields |= request_fields(piece.original, *_WRITTEN, *_RESPONSE_ONLY)
             lost = [
                 name
-                for name in _OF_ANSWERS
+                for name in _RESPONSE_ONLY
                 if name in piece.original and _has_value(piece.original[name])
             ]
             if lost:
@@ -323,7 +337,7 @@ def _own_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> di
 _WRITTEN = frozenset(
     {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
 )
-_OF_ANSWERS = ("annotations", "executed_tools", "refusal", "audio", "function_call")
+_RESPONSE_ONLY = ("annotations", "executed_tools", "refusal", "audio", "function_call")
 """Members that requests refuse, or soon refuse. The last three are sent as text and as a call."""
 
 
@@ -331,24 +345,24 @@ def _has_value(value: Any) -> bool:
     return any(value.values()) if isinstance(value, dict) else bool(value)
 
 
-def _sent(piece: Piece, role: str, rules: Rules, omitted: Omissions) -> Part | None:
-    is_refused = piece.media and piece.part["type"] == "file" and not rules.file_parts
+def _request_part(piece: Piece, role: str, rules: Rules, omitted: Omissions) -> Part | None:
+    is_rejected_file = piece.media and piece.part["type"] == "file" and not rules.file_parts
     if isinstance(piece.part.get("input_audio"), str) and not _may_be_mistral(rules):
         omitted.add(piece, "converted", "sound in Mistral's shape sent in OpenAI's")
-    if omitted.is_as_it_came(piece) and not is_refused:
-        return _own_part(piece.part)
+    if omitted.is_as_it_came(piece) and not is_rejected_file:
+        return _original_part(piece.part)
     if piece.kind in (TEXT, REASONING):
         return {"type": "text", "text": piece.text}
     if role == USER and piece.media and piece.media.kind == "file" and not rules.file_parts:
         named = {"document_name": piece.media.name} if piece.media.name else {}
         return {"type": "document_url", "document_url": piece.media.data_url, **named}
-    made = _media_part(piece) if role == USER else None
-    if made is None:
+    part = _media_part(piece) if role == USER else None
+    if part is None:
         omitted.add_dropped(piece, f"a {role} message of OpenAI's cannot hold {piece.part['type']}")
-    return made
+    return part
 
 
-def _own_part(part: Part) -> Part:
+def _original_part(part: Part) -> Part:
     if part["type"] == "text" and part.get("refusal") is True:
         rest = {name: value for name, value in part.items() if name != "text"}
         return {**rest, "type": "refusal", "refusal": part["text"]}
@@ -375,13 +389,13 @@ def _media_part(piece: Piece) -> Part | None:
     return {"type": "file", "file": {"filename": media.name or "file", "file_data": media.data_url}}
 
 
-def _assistant(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
+def _assistant_turn(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
     """The model's messages, the results of its calls, and what results cannot hold."""
     messages = []
     for pieces in _by_message(turn.pieces):
-        if answer := _answer(pieces, rules, omitted):
-            messages.append(answer)
-    return messages + _results(turn, rules, omitted) if turn.calls else messages
+        if message := _assistant_message(pieces, rules, omitted):
+            messages.append(message)
+    return messages + _result_messages(turn, rules, omitted) if turn.calls else messages
 
 
 def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
@@ -402,57 +416,95 @@ def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
     return groups
 
 
-def _answer(pieces: list[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
+def _assistant_message(
+    pieces: list[Piece], rules: Rules, omitted: Omissions
+) -> dict[str, Any] | None:
     """One message of the model, None if nothing of it can be sent."""
     omitted.add_joined(pieces)
-    original = sole_original(pieces)
     is_list = _stays_a_list(pieces, rules, omitted)
-    said: list[Piece] = []
-    reasoning: list[Piece] = []
-    calls: list[dict[str, Any]] = []
     envelope = unpacked([body for piece in pieces if (body := envelope_of(piece))])
-    for piece in pieces:
-        is_listed = is_list and _is_content(piece.part, ASSISTANT) and not piece.is_refused
-        if is_listed and isinstance(piece.part.get("thinking"), list):
-            is_listed = _may_be_mistral(rules)
-        if piece.kind == CALL:
-            sent = _call_sent(piece, rules, omitted)
-            if own := object_or_empty(envelope.calls.get(piece.part.get("tool_call_id", ""))):
-                function = object_or_empty(own.get("function")) | sent.get("function", {})
-                sent = own | sent | ({"function": function} if function else {})
-            elif "reasoning_details" not in envelope.fields:
-                sent |= _signature_field(piece, not calls, rules, omitted)
-            calls.append(sent)
-        elif envelope_of(piece):
-            reasoning += [replace(piece, signature=None)] if piece.text else []
-        elif piece.kind == TEXT or (is_listed and omitted.is_as_it_came(piece)):
-            said.append(piece)
-        elif piece.kind == REASONING:
-            reasoning.append(piece)
-        else:
-            omitted.add_dropped(piece, "a model's message of OpenAI's holds text and calls only")
-    if not said and not calls and not (reasoning and rules.is_history):
+    content, reasoning, calls = _split_pieces(pieces, is_list, envelope, rules, omitted)
+    # People may read reasoning by itself, but a request needs text or a tool call with it.
+    if not content and not calls and not (reasoning and rules.is_history):
         for piece in reasoning:
             omitted.add(piece, "reasoning_dropped", "reasoning that led to nothing")
         return None
-    message: dict[str, Any] = {"role": ASSISTANT, "content": None}
-    if said and is_list:
-        message["content"] = [_sent(piece, ASSISTANT, rules, omitted) for piece in said]
-    elif said:
-        message["content"] = "\n\n".join([piece.text for piece in said])
-    elif original is not None and "content" not in original:
-        del message["content"]
-    elif original is not None and not original["content"]:
-        message["content"] = original["content"]
+    message: dict[str, Any] = {"role": ASSISTANT}
+    if content and is_list:
+        message["content"] = [_request_part(piece, ASSISTANT, rules, omitted) for piece in content]
+    elif content:
+        message["content"] = "\n\n".join([piece.text for piece in content])
+    else:
+        message |= _empty_content(sole_original(pieces))
     message |= _reasoning_fields(pieces, reasoning, rules, omitted)
-    message |= _own_fields(pieces, rules, omitted)
+    message |= _extra_fields(pieces, rules, omitted)
     message |= request_fields(envelope.fields, "role", "content", "tool_calls")
     return {**message, "tool_calls": calls} if calls else message
 
 
+def _split_pieces(
+    pieces: list[Piece], is_list: bool, envelope: Envelope, rules: Rules, omitted: Omissions
+) -> tuple[list[Piece], list[Piece], list[dict[str, Any]]]:
+    """Split an assistant message into its content, its reasoning and its `tool_calls` entries.
+
+    Anything else is dropped and reported. `is_list` is true if `content` will be sent as a list.
+    """
+    content: list[Piece] = []
+    reasoning: list[Piece] = []
+    calls: list[dict[str, Any]] = []
+    for piece in pieces:
+        if piece.kind == CALL:
+            calls.append(_signed_call(piece, not calls, envelope, rules, omitted))
+        elif envelope_of(piece):
+            # The signature only carries the envelope, whose fields are sent separately.
+            if piece.text:
+                reasoning.append(replace(piece, signature=None))
+        elif piece.kind == TEXT or (is_list and _stays_in_content(piece, rules, omitted)):
+            content.append(piece)
+        elif piece.kind == REASONING:
+            reasoning.append(piece)
+        else:
+            omitted.add_dropped(piece, "a model's message of OpenAI's holds text and calls only")
+    return content, reasoning, calls
+
+
+def _stays_in_content(piece: Piece, rules: Rules, omitted: Omissions) -> bool:
+    """Whether a part other than text can stay unchanged in an assistant's `content` list."""
+    if piece.is_refused or not _is_content(piece.part, ASSISTANT):
+        return False
+    is_mistral_thinking = isinstance(piece.part.get("thinking"), list)
+    if is_mistral_thinking and not _may_be_mistral(rules):
+        return False
+    return omitted.is_as_it_came(piece)
+
+
+def _signed_call(
+    call: Piece, is_first: bool, envelope: Envelope, rules: Rules, omitted: Omissions
+) -> dict[str, Any]:
+    """Write a `tool_calls` entry, with the fields that the gateway saved for the call in
+    `envelope`, or else with Gemini's thought signature."""
+    entry = _request_call(call, rules, omitted)
+    if saved := object_or_empty(envelope.calls.get(call.part.get("tool_call_id", ""))):
+        function = object_or_empty(saved.get("function")) | entry.get("function", {})
+        return saved | entry | ({"function": function} if function else {})
+    if "reasoning_details" not in envelope.fields:  # OpenRouter keeps the signature there.
+        entry |= _signature_field(call, is_first, rules, omitted)
+    return entry
+
+
+def _empty_content(original: dict[str, Any] | None) -> dict[str, Any]:
+    """Return the `content` field of an assistant message without text, in the form that the client
+    used: absent, empty or null."""
+    if original is not None and "content" not in original:
+        return {}
+    if original is not None and not original["content"]:
+        return {"content": original["content"]}
+    return {"content": None}
+
+
 def foreign_fields(answer: dict[str, Any]) -> dict[str, Any]:
     """The members of a model's message that requests take, and that no Responses item has."""
-    known = (*_WRITTEN - {"reasoning_details"}, *_OF_ANSWERS, "images")
+    known = (*_WRITTEN - {"reasoning_details"}, *_RESPONSE_ONLY, "images")
     return {name: value for name, value in request_fields(answer, *known).items() if value}
 
 
@@ -467,32 +519,64 @@ def _reasoning_fields(
     """The reasoning of a message: under the names that it came with if the model is its writer,
     else as the model takes that of others."""
     original = sole_original(pieces) or {}
-    own = {}
+    given = {}
     for name in _REASONING_FIELDS:
         if original.get(name) is not None:
-            own[name] = original[name]
-    if not (own or reasoning or rules.calls_need_reasoning):
+            given[name] = original[name]
+    if not (given or reasoning or rules.calls_need_reasoning):
         return {}
     if details := original.get("reasoning_details"):
-        own["reasoning_details"] = _details(details, pieces[0], omitted)
-    never_writes = not (rules.writes_reasoning or rules.reasoning_field)
-    is_writer = details or "model" in pieces[0].message["metadata"] or not never_writes
-    is_whole = bool(reasoning) == any(own.values()) and not any(map(omitted.has, reasoning))
-    is_read = rules.reasoning_field != "reasoning" or "reasoning" in own  # Ollama reads no other.
-    if own and is_writer and is_whole and is_read:
-        return own
+        given["reasoning_details"] = _repaired_details(details, pieces[0], omitted)
+    if given and _can_resend_reasoning(given, pieces[0].message, reasoning, rules, omitted):
+        return given
     text = "\n\n".join(piece.text for piece in reasoning)
     for piece in reasoning:
-        if not rules.reasoning_field or not text:
-            omitted.add(piece, "reasoning_dropped", "reasoning that the model does not take")
-        elif piece.signature or piece.is_refused or "reasoning_details" in piece.part:
-            omitted.add(piece, "field_dropped", "reasoning sent without its signature")
-        elif piece.original is not None and own.keys() != {rules.reasoning_field}:
-            omitted.add(piece, "converted", f"reasoning sent as {rules.reasoning_field}")
+        _report_changed_reasoning(piece, text, given, rules, omitted)
+    return _plain_reasoning_field(text, pieces, rules, omitted)
+
+
+def _can_resend_reasoning(
+    given: dict[str, Any],
+    message: Message,
+    reasoning: list[Piece],
+    rules: Rules,
+    omitted: Omissions,
+) -> bool:
+    """Whether the reasoning fields that the client sent (`given`) can be sent back unchanged."""
+    may_be_from_this_model = (
+        "reasoning_details" in given
+        or "model" in message["metadata"]
+        or rules.writes_reasoning
+        or bool(rules.reasoning_field)
+    )
+    # The client's fields must not bring back reasoning that was dropped or changed.
+    is_intact = bool(reasoning) == any(given.values()) and not any(map(omitted.has, reasoning))
+    # Ollama reads only the field `reasoning`.
+    is_read = rules.reasoning_field != "reasoning" or "reasoning" in given
+    return may_be_from_this_model and is_intact and is_read
+
+
+def _report_changed_reasoning(
+    piece: Piece, text: str, given: dict[str, Any], rules: Rules, omitted: Omissions
+) -> None:
+    """Report what a reasoning part loses when the message's reasoning is sent as plain `text`
+    instead of in the fields that the client sent (`given`)."""
+    if not rules.reasoning_field or not text:
+        omitted.add(piece, "reasoning_dropped", "reasoning that the model does not take")
+    elif piece.signature or piece.is_refused or "reasoning_details" in piece.part:
+        omitted.add(piece, "field_dropped", "reasoning sent without its signature")
+    elif piece.original is not None and given.keys() != {rules.reasoning_field}:
+        omitted.add(piece, "converted", f"reasoning sent as {rules.reasoning_field}")
+
+
+def _plain_reasoning_field(
+    text: str, pieces: list[Piece], rules: Rules, omitted: Omissions
+) -> dict[str, Any]:
+    """Return `text` in the field from which the model reads reasoning, or {} if it reads none."""
     if not rules.reasoning_field:
         return {}
     if not text and rules.calls_need_reasoning and any(piece.kind == CALL for piece in pieces):
-        # A call without it is refused (DeepSeek, Kimi), also if another model made the call.
+        # DeepSeek and Kimi reject a tool call without reasoning, even if another model made it.
         omitted.add_message(
             pieces[-1].message, "placeholder_added", f"a blank {rules.reasoning_field} added"
         )
@@ -500,45 +584,47 @@ def _reasoning_fields(
     return {rules.reasoning_field: text} if text else {}
 
 
-def _details(details: Any, piece: Piece, omitted: Omissions) -> Any:
+def _repaired_details(details: Any, piece: Piece, omitted: Omissions) -> Any:
     """OpenRouter's `reasoning_details` as it sent them, also if a stream helper joined them."""
     if not isinstance(details, list):
         return details
-    mended = [
-        {name: _whole(name, value) for name, value in each.items()}
+    repaired = [
+        {name: _repaired_field(name, value) for name, value in each.items()}
         if isinstance(each, dict)
         else each
         for each in details
     ]
-    if mended != details:
+    if repaired != details:
         omitted.add_message(
             piece.message, "converted", "repetitions of a stream helper removed", piece.position
         )
-    return mended
+    return repaired
 
 
-def _whole(name: str, value: Any) -> Any:
+def _repaired_field(name: str, value: Any) -> Any:
     is_name = name in ("id", "format") and isinstance(value, str)
-    return _once(value) if is_name and len(_once(value)) > 2 else value  # The id `11` is no `1`.
+    return (
+        _without_repeats(value) if is_name and len(_without_repeats(value)) > 2 else value
+    )  # The id `11` is no `1`.
 
 
-def _call_sent(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, Any]:
+def _request_call(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     is_custom = call.part.get("custom") is True
     if (
         omitted.is_as_it_came(call)
         and (rules.openai_features or not is_custom)
-        and (own := _own_call(call))
+        and (entry := _original_call(call))
     ):
         # It is from the stream. Some other providers also have it in their requests.
-        if own.pop("index", None) is not None and not rules.openai_features:
+        if entry.pop("index", None) is not None and not rules.openai_features:
             omitted.add_message(call.message, "field_dropped", "the index of calls left out")
-        function = own.get("function")
+        function = entry.get("function")
         if isinstance(function, dict) and not isinstance(function.get("arguments"), str):
             omitted.add_message(
                 call.message, "converted", "arguments sent as a string of JSON", call.position
             )
-            own["function"] = {**function, "arguments": arguments_text(call.value)}
-        return own
+            entry["function"] = {**function, "arguments": arguments_text(call.value)}
+        return entry
     if rules.openai_features and rules.custom_calls and is_custom and isinstance(call.value, str):
         target = {"name": call.name, "input": call.value}
         return {"id": call.call_id, "type": "custom", "custom": target}
@@ -569,49 +655,40 @@ def _signature_field(
     return {"extra_content": {"google": {"thought_signature": value}}} if value else {}
 
 
-def _own_call(call: Piece) -> dict[str, Any] | None:
+def _original_call(call: Piece) -> dict[str, Any] | None:
     """A call as it came, with the id and name that it has now. None for a `function_call`."""
     before = call.message["parts"][: call.position]
     index = [part["type"] for part in before].count("tool_call")
     calls = object_or_empty(call.original).get("tool_calls") or ()
     if index >= len(calls):
         return None
-    own = {name: value for name, value in calls[index].items() if value is not None}
-    own |= {"id": call.call_id, "type": own.get("type") or "function"}
+    entry = {name: value for name, value in calls[index].items() if value is not None}
+    entry |= {"id": call.call_id, "type": entry.get("type") or "function"}
     for kind in ("function", "custom"):
-        if isinstance(target := own.get(kind), dict) and target.get("name"):
+        if isinstance(target := entry.get(kind), dict) and target.get("name"):
             kept = {name: target[name] for name in target if name not in RESPONSE_FIELDS}
-            own[kind] = {**kept, "name": call.name}
-    return own
+            entry[kind] = {**kept, "name": call.name}
+    return entry
 
 
-def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
-    calls = turn.calls
-    results = [result for call in calls for result in call.results]
-    if any(map(is_not, results, turn.results)):
-        # Chat templates print results without ids, so there the order pairs them with the calls.
-        if rules.openai_features and all(result.original is not None for result in results):
-            results = turn.results
-        else:
-            for result in results:
-                omitted.add_message(result.message, "moved", "sent in the order of the calls")
+def _result_messages(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
     messages: list[dict[str, Any]] = []
     files_after: list[Part] = []
-    for result in results:
+    for result in _ordered_results(turn, rules, omitted):
         text, media = text_and_media(result)
         message: dict[str, Any] = {"role": "tool", "tool_call_id": result.call_id, "content": text}
         original = result.original or {}
         if original.get("role") == "function":
             omitted.add_message(result.message, "role_changed", "sent as a tool message")
         elif original:
-            message |= _own_fields([result], rules, omitted)
-            is_own = not media and original.get("content") and not omitted.has(result)
-            if is_own and _stays_a_list([result], rules, omitted):
+            message |= _extra_fields([result], rules, omitted)
+            is_unchanged = not media and original.get("content") and not omitted.has(result)
+            if is_unchanged and _stays_a_list([result], rules, omitted):
                 message["content"] = original["content"]
         messages.append(message)
         for piece in media:
-            made = _media_part(piece)
-            if made is None:
+            part = _media_part(piece)
+            if part is None:
                 omitted.add(
                     result,
                     "media_unsupported",
@@ -619,8 +696,22 @@ def _results(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any
                 )
             else:
                 omitted.add(result, "moved", "media of a result sent in a user's message")
-                files_after.append(made)
-    if files_after and all(call.results for call in calls):
+                files_after.append(part)
+    if files_after and all(call.results for call in turn.calls):
         text_part = {"type": "text", "text": MEDIA_TEXT}
         messages.append({"role": "user", "content": [text_part, *files_after]})
     return messages
+
+
+def _ordered_results(turn: Turn, rules: Rules, omitted: Omissions) -> list[Piece]:
+    """Return a turn's tool results in the order in which they are sent."""
+    results = [result for call in turn.calls for result in call.results]
+    if not any(map(is_not, results, turn.results)):
+        return results
+    # OpenAI pairs results with calls by id, so the client's order can stay.
+    if rules.openai_features and all(result.original is not None for result in results):
+        return turn.results
+    # Chat templates print results without ids, so only the order pairs them with the calls.
+    for result in results:
+        omitted.add_message(result.message, "moved", "sent in the order of the calls")
+    return results

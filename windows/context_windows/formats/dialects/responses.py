@@ -63,8 +63,8 @@ _CALL_IDS = {
 }
 """Where the id of a call stands if not in `call_id`."""
 _INPUT_MEDIA = ("input_image", "input_file")
-_OF_THE_APP = ("function_call", "custom_tool_call")
-_ADMINISTRATION = frozenset(
+_APP_CALLS = ("function_call", "custom_tool_call")
+_BOOKKEEPING_FIELDS = frozenset(
     {"type", "id", "call_id", "status", "caller", "created_by", "metadata", "fingerprint"}
 )
 
@@ -80,9 +80,23 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
         return USER if is_task else "tool", _content_parts(item.get("content"))
     if is_unasked_output(item):
         return "tool", _content_parts(item["output"])
+    if parsed := _parse_tool_item(item, kind):
+        return parsed
+    role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
+    return role, [{name: item[name] for name in item if name != "metadata"}]
+
+
+def is_unasked_output(item: dict[str, Any]) -> bool:
+    """Whether the item is the output of a tool that the app has run without a call."""
+    is_output = item.get("type") == "function_call_output" and "call_id" not in item
+    return is_output and isinstance(item.get("output"), str | list)
+
+
+def _parse_tool_item(item: dict[str, Any], kind: str) -> ParsedMessage | None:
+    """Return the role and the parts of a tool call or a tool output, or None for any other item."""
     id_field = _CALL_IDS.get(kind, "call_id")
     # Tools that OpenAI runs itself have no id of a call.
-    has_id = bool(item.get(id_field)) or (id_field in item and kind.startswith(_OF_THE_APP))
+    has_id = bool(item.get(id_field)) or (id_field in item and kind.startswith(_APP_CALLS))
     has_id = has_id and item.get("execution") != "server"
     if kind == PROGRAM and has_id:
         return ASSISTANT, [{**_call(item, kind, id_field), "providerExecuted": True}]
@@ -92,14 +106,7 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
         return "tool", [_result(item, kind, id_field)]
     if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
         return ASSISTANT, [_call(item, kind, id_field)]
-    role = item["role"] if item.get("role") in (USER, SYSTEM, "developer") else ASSISTANT
-    return role, [{name: item[name] for name in item if name != "metadata"}]
-
-
-def is_unasked_output(item: dict[str, Any]) -> bool:
-    """Whether the item is the output of a tool that the app has run without a call."""
-    is_output = item.get("type") == "function_call_output" and "call_id" not in item
-    return is_output and isinstance(item.get("output"), str | list)
+    return None
 
 
 def _content_parts(content: Any) -> list[Part]:
@@ -130,7 +137,7 @@ def _call(item: dict[str, Any], kind: str, id_field: str) -> Part:
     if kind == "custom_tool_call":
         name = require_text(item.get("name"), "name")
         return {**part, "name": name, "input": item.get("input"), "custom": True}
-    value: Any = {name: item[name] for name in item if name not in _ADMINISTRATION}
+    value: Any = {name: item[name] for name in item if name not in _BOOKKEEPING_FIELDS}
     if kind == TOOL_SEARCH_CALL:
         value = item.get("arguments")
     return {**part, "name": kind.removesuffix("_call"), "input": value, "item": kind}
@@ -140,7 +147,7 @@ def _result(item: dict[str, Any], kind: str, id_field: str) -> Part:
     call_id = call_id_in(item, id_field, id_field)
     value = item.get("output")
     if "output" not in item:
-        value = {name: item[name] for name in item if name not in (*_ADMINISTRATION, id_field)}
+        value = {name: item[name] for name in item if name not in (*_BOOKKEEPING_FIELDS, id_field)}
     part = {"type": "tool_result", "tool_call_id": call_id, "output": value}
     return part if kind == "function_call_output" else {**part, "item": kind}
 
@@ -165,8 +172,8 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
     role, parts = message["role"], message["parts"]
     first = parts[0] if len(parts) == 1 else {"type": ""}
     if style in ("output", "outputs"):
-        said = build_message(message, "list" if style == "outputs" else None)
-        return {"type": "function_call_output", "output": said.get("content")}
+        rebuilt = build_message(message, "list" if style == "outputs" else None)
+        return {"type": "function_call_output", "output": rebuilt.get("content")}
     if first["type"] == "tool_call":
         return _call_item(first, first["tool_call_id"], first["input"], style)
     if first["type"] == "tool_result":
@@ -210,14 +217,14 @@ def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """`{"input": […]}`, for `responses.create`."""
     items: list[dict[str, Any]] = []
-    answers = _Answers(grouped, omitted)
+    assistant = _AssistantWriter(grouped, omitted)
     for turn in grouped.turns:
         if turn.speaker == ASSISTANT:
-            items += answers.write_items(turn)
+            items += assistant.write_items(turn)
         else:
-            answers.end_response()
-            items += _said(turn, omitted)
-    answers.move(grouped.boundary)
+            assistant.end_response()
+            items += _user_or_system_items(turn, omitted)
+    assistant.move(grouped.boundary)
     return {"input": items}
 
 
@@ -232,7 +239,7 @@ class _Before(NamedTuple):
     lost_reasoning: bool = False
 
 
-def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
+def _user_or_system_items(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
     role = turn.speaker
     if role == SYSTEM and turn.message["role"] == "developer":
         role = "developer"
@@ -245,13 +252,17 @@ def _said(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
     is_list = isinstance(original.get("content"), list)
     if len(turn.pieces) == 1 and turn.pieces[0].kind == TEXT and not is_list:
         return [{**item, "content": turn.pieces[0].text}]
-    content = [made for piece in turn.pieces if (made := _input_block(piece, omitted))]
-    if not content and role == USER:
-        return [{**item, "content": left_out(turn.pieces)}]
-    return [{**item, "content": content}] if content else []
+    if content := _input_blocks(turn.pieces, omitted):
+        return [{**item, "content": content}]
+    return [{**item, "content": left_out(turn.pieces)}] if role == USER else []
 
 
-def _own_block(piece: Piece, omitted: Omissions) -> Part | None:
+def _input_blocks(pieces: list[Piece], omitted: Omissions) -> list[Part]:
+    """Write the content blocks of an input, without the parts that the API does not accept."""
+    return [block for piece in pieces if (block := _input_block(piece, omitted))]
+
+
+def _original_block(piece: Piece, omitted: Omissions) -> Part | None:
     """The block of a message's content as it came, None if the piece has none."""
     if not omitted.is_as_it_came(piece):
         return None
@@ -262,8 +273,8 @@ def _own_block(piece: Piece, omitted: Omissions) -> Part | None:
 
 
 def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
-    if own := _own_block(piece, omitted):
-        return own
+    if block := _original_block(piece, omitted):
+        return block
     if piece.kind == TEXT:
         if piece.original is not None and "transcript" in piece.part:
             omitted.add(piece, "converted", "sound sent as its transcript")
@@ -287,7 +298,7 @@ def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
     return None
 
 
-class _Answers:
+class _AssistantWriter:
     """Writes the items of a model's turns.
 
     A reasoning item is refused without the item that followed it, and an item that names itself by
@@ -299,17 +310,20 @@ class _Answers:
         before = _Before(*grouped.boundary.of_dialect or ())
         newest, last, self._has_reasoning, self._lost_reasoning = before
         self._omitted = omitted
-        answers: list[int] = [last]
-        others: set[int] = {0, newest}
+        assistant_seqs: list[int] = [last]
+        other_seqs: set[int] = {0, newest}
         for turn in grouped.turns:
             seqs = (piece.message["seq"] or 0 for piece in turn.pieces)
-            (answers.extend if turn.speaker == ASSISTANT else others.update)(seqs)
-            others.update(piece.message["seq"] or 0 for piece in turn.results)
-        self._ends = max(others), answers[-1]
-        self._cut_off = {
+            if turn.speaker == ASSISTANT:
+                assistant_seqs.extend(seqs)
+            else:
+                other_seqs.update(seqs)
+            other_seqs.update(piece.message["seq"] or 0 for piece in turn.results)
+        self._ends = max(other_seqs), assistant_seqs[-1]
+        self._after_gap = {
             seq
-            for previous, seq in pairwise(answers)
-            if seq and previous not in (seq - 1, seq) and seq - 1 not in others
+            for previous, seq in pairwise(assistant_seqs)
+            if seq and previous not in (seq - 1, seq) and seq - 1 not in other_seqs
         }
         """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
         result takes its call and that call's reasoning away from the other calls."""
@@ -340,18 +354,13 @@ class _Answers:
         outputs: dict[int, dict[str, Any]] = {}
         for _, run in groupby(turn.pieces, lambda piece: id(piece.message)):
             pieces = list(run)
-            if pieces[0].message["seq"] in self._cut_off:
+            if pieces[0].message["seq"] in self._after_gap:
                 # The message that is missing here may have been the reasoning.
                 self._has_reasoning, self._lost_reasoning = False, True
             if "content" in (pieces[0].original or ()) and pieces[0].kind != REASONING:
-                items += self._own_message(pieces)
-                continue
-            for is_text, same in groupby(pieces, lambda piece: piece.kind == TEXT):
-                if is_text:
-                    text = "\n\n".join(piece.text for piece in same)
-                    items.append({"type": "message", "role": ASSISTANT, "content": text})
-                else:
-                    items += filter(None, (self._item(piece, outputs) for piece in same))
+                items += self._original_message(pieces)
+            else:
+                items += self._items_of_pieces(pieces, outputs)
         while items and items[-1].get("type") == "reasoning":
             self._omitted.add(turn.pieces[-1], "reasoning_dropped", "reasoning that led to nothing")
             items.pop()
@@ -359,21 +368,34 @@ class _Answers:
             self.end_response()
         return items + [outputs[id(result)] for result in turn.results if id(result) in outputs]
 
+    def _items_of_pieces(
+        self, pieces: list[Piece], outputs: dict[int, dict[str, Any]]
+    ) -> list[dict[str, Any]]:
+        """Write one message item for each run of text, and one item for every other part."""
+        items: list[dict[str, Any]] = []
+        for is_text, run in groupby(pieces, lambda piece: piece.kind == TEXT):
+            if is_text:
+                text = "\n\n".join(piece.text for piece in run)
+                items.append({"type": "message", "role": ASSISTANT, "content": text})
+            else:
+                items += filter(None, (self._item(piece, outputs) for piece in run))
+        return items
+
     def _item(self, piece: Piece, outputs: dict[int, dict[str, Any]]) -> dict[str, Any] | None:
         """The item of a piece that is no text. Adds those of its results to `outputs`."""
-        if piece.kind == CALL and not self._is_whole(piece):
+        if piece.kind == CALL and not self._is_resendable_mcp_call(piece):
             is_native = not self._lost_reasoning and _is_native(piece)
             for result in piece.results:
                 output = _output(result, piece, is_native, self._omitted)
                 outputs[id(result)] = self._with_caller(result, output)
             return self._with_caller(piece, _native_call(piece) if is_native else self._call(piece))
-        item = self._reasoning(piece) if piece.kind == REASONING else self._own(piece)
+        item = self._reasoning(piece) if piece.kind == REASONING else self._opaque_item(piece)
         if isinstance(item, str):
             self._omitted.add_dropped(piece, item)
             return None
         return item
 
-    def _own_message(self, pieces: list[Piece]) -> list[dict[str, Any]]:
+    def _original_message(self, pieces: list[Piece]) -> list[dict[str, Any]]:
         original = object_or_empty(pieces[0].original)
         if (original.get("type") or "message") != "message":
             return [item for piece in pieces if (item := self._item(piece, {}))]
@@ -381,7 +403,7 @@ class _Answers:
         is_list = isinstance(original["content"], list)
         had_id = original.get("id") or "shortened" in pieces[0].message  # A cut removes it.
         if is_list and ("id" in item or not had_id):
-            blocks = [_own_block(piece, self._omitted) for piece in pieces]
+            blocks = [_original_block(piece, self._omitted) for piece in pieces]
             if None not in blocks:
                 return [{**item, "content": blocks}]
         # A message without its id may only have a string as its content.
@@ -389,6 +411,13 @@ class _Answers:
             self._omitted.add_message(
                 pieces[0].message, "converted", "a list of text sent as a string"
             )
+        return self._with_string_content(item, pieces)
+
+    def _with_string_content(
+        self, item: dict[str, Any], pieces: list[Piece]
+    ) -> list[dict[str, Any]]:
+        """Return the message item with its text as one string, and without `id` and `status`.
+        Other parts are dropped and reported, and the list is empty if there is no text."""
         for piece in pieces:
             if piece.kind != TEXT:
                 self._omitted.add_dropped(piece, f"a model's text cannot hold {piece.part['type']}")
@@ -397,18 +426,18 @@ class _Answers:
         return [{**rest, "content": text}] if any(piece.kind == TEXT for piece in pieces) else []
 
     def _call(self, call: Piece) -> dict[str, Any]:
-        made = _call_item({**call.part, "name": call.name, "item": None}, call.call_id, call.value)
+        item = _call_item({**call.part, "name": call.name, "item": None}, call.call_id, call.value)
         if call.original is None:
-            return made
-        if call.original.get("type") != made["type"]:
+            return item
+        if call.original.get("type") != item["type"]:
             self._omitted.add(
                 call, "converted", "a call of OpenAI's own tool sent as that of a function"
             )
-            return made
-        own = self._with_id(call, _request_item(call.original))
+            return item
+        given = self._with_id(call, _request_item(call.original))
         if self._omitted.has(call):
-            return own | made
-        return made | own | {"call_id": call.call_id, "name": call.name}
+            return given | item
+        return item | given | {"call_id": call.call_id, "name": call.name}
 
     def _with_id(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
         """The item, without its id if the reasoning that led to it is not sent."""
@@ -450,12 +479,12 @@ class _Answers:
         self._ids.add(item_id)
         return item
 
-    def _is_whole(self, call: Piece) -> bool:
+    def _is_resendable_mcp_call(self, call: Piece) -> bool:
         """Whether a call has its result in its own item, which can go back."""
-        is_own = call.original is not None
-        return is_own and call.part["type"] == "mcp_call" and not self._lost_reasoning
+        has_original = call.original is not None
+        return has_original and call.part["type"] == "mcp_call" and not self._lost_reasoning
 
-    def _own(self, piece: Piece) -> dict[str, Any] | str:
+    def _opaque_item(self, piece: Piece) -> dict[str, Any] | str:
         """An item that only OpenAI knows, or why it cannot go back."""
         if piece.original is None or piece.kind == MEDIA:
             return f"a model's items of OpenAI's cannot hold {piece.part['type']}"
@@ -511,10 +540,10 @@ _NOT_SENT = ("metadata", "created_by", "parsed_arguments", "object")
 
 def _request_item(item: dict[str, Any]) -> dict[str, Any]:
     """An item as a request takes it."""
-    made = without_nulls({name: item[name] for name in item if name not in _NOT_SENT}, _NULLABLE)
-    if _has_id_of_app(made) or item.get("object") == REALTIME_ITEM:
-        made.pop("id", None)
-    return made
+    cleaned = without_nulls({name: item[name] for name in item if name not in _NOT_SENT}, _NULLABLE)
+    if _has_id_of_app(cleaned) or item.get("object") == REALTIME_ITEM:
+        cleaned.pop("id", None)
+    return cleaned
 
 
 def _has_id_of_app(item: dict[str, Any]) -> bool:
@@ -525,10 +554,10 @@ def _has_id_of_app(item: dict[str, Any]) -> bool:
     if item_id.startswith("__fake_id__"):  # The Agents SDK has it for answers of other APIs.
         return item.get("type") != "reasoning"
     kind = item.get("type")
-    is_apps = kind in (None, "function_call_output", "custom_tool_call_output") or (
+    is_from_app = kind in (None, "function_call_output", "custom_tool_call_output") or (
         kind == "message" and item.get("role") != ASSISTANT
     )
-    return is_apps and not item_id.startswith(("msg_", "fc_", "fco_", "ctc_", "ctco_"))
+    return is_from_app and not item_id.startswith(("msg_", "fc_", "fco_", "ctc_", "ctco_"))
 
 
 def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> dict[str, Any]:
@@ -538,20 +567,20 @@ def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> 
             {**original, **_result_item(result.part, result.call_id, result.value)}
         )
     kind = "custom_tool_call_output" if call.part.get("custom") else "function_call_output"
-    own = _request_item(original) if original.get("type") == kind else {}
-    is_own = isinstance(own.get("output"), (str, list)) and omitted.is_as_it_came(result)
-    if is_own and not has_foreign_media(result, lambda item: item.get("type") in _INPUT_MEDIA):
-        if isinstance(own["output"], list):  # A note may stand in place of a file.
-            own["output"] = [
+    given = _request_item(original) if original.get("type") == kind else {}
+    is_intact = isinstance(given.get("output"), (str, list)) and omitted.is_as_it_came(result)
+    if is_intact and not has_foreign_media(result, lambda item: item.get("type") in _INPUT_MEDIA):
+        if isinstance(given["output"], list):  # A note may stand in place of a file.
+            given["output"] = [
                 _block(each, USER)
                 if isinstance(each, dict) and each.keys() >= {"type", "text"}
                 else each
-                for each in own["output"]
+                for each in given["output"]
             ]
-        return {**own, "call_id": result.call_id}
+        return {**given, "call_id": result.call_id}
     if original:
         omitted.add(result, "converted", "an output rewritten as that of a function")
     value: Any = contents(result)
     if not isinstance(value, str):
-        value = [made for piece in value if (made := _input_block(piece, omitted))]
-    return {**own, "type": kind, "call_id": result.call_id, "output": value}
+        value = _input_blocks(value, omitted)
+    return {**given, "type": kind, "call_id": result.call_id, "output": value}
