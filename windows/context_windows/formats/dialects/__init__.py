@@ -1,8 +1,13 @@
-"""One module a format: its messages into parts and back, and turns into its requests.
+"""One module for each SDK's format, which parses its messages and writes its requests.
 
-Each has `parse_message(message)`, its reverse `build_message(message, style)` for the
-`detect_style(message)`, and `build_body(grouped, rules, omitted)`.
+Every module has the same four functions:
 
-`build_body` writes the turns behind `grouped.boundary`. A dialect that looks at earlier elements
-notes in the seam what it needs of them, and raises `CrossesBoundary` where it would change one.
+- `parse_message(message)` converts an SDK's message into a role and the parts that are stored.
+- `detect_style(message)` returns a short label for how the message was written, such as "list".
+- `build_message(message, style)` converts the stored parts back into the SDK's message.
+- `build_body(grouped, rules, omitted)` writes a request, and reports every change in `omitted`.
+
+Requests are written incrementally. `build_body` receives only the turns after `grouped.boundary`;
+the messages before that boundary are finalized. A dialect that depends on earlier messages saves
+what it needs in the boundary, and raises `CrossesBoundary` if it would have to change one of them.
 """

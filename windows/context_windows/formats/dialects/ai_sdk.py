@@ -1,9 +1,11 @@
-"""The AI SDK's UI messages, as `useChat` has them.
+"""Parses and writes the AI SDK's UI messages, the format of `useChat`.
 
-Shapes: ai 7.1.5 (`ui/validate-ui-messages.ts`, `ui/convert-to-model-messages.ts`). Their parts are
-kept as they come, also in a window: the app turns them into model messages itself. A tool part is
-call and result in one, so what replaces a result changes the part: state `output-error` is the only
-one that passes a tool's `outputSchema`.
+Their parts are kept unchanged, even in a window, because the app converts them into model messages
+itself. A tool part contains both the call and its result, so replacing a result changes the part. A
+placeholder is sent with the state `output-error`, because no other state lets it pass validation
+against the tool's `outputSchema`.
+
+Source: ai 7.1.5 (`ui/validate-ui-messages.ts`, `ui/convert-to-model-messages.ts`).
 """
 
 from collections.abc import Iterable
@@ -49,16 +51,21 @@ parse_message = shapes.parse_message
 
 
 def detect_style(message: dict[str, Any]) -> None:
-    """UI messages are written in one way only."""
+    """Return None, because there is only one way to write a UI message."""
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The UI message that such parts usually came from."""
+    """Convert stored parts back into a UI message, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     return {"role": message["role"], "parts": message["parts"]}
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"messages": […]}`, for `validateUIMessages` and `convertToModelMessages`."""
+    """Write the turns as `{"messages": […]}`, for `validateUIMessages` and
+    `convertToModelMessages`."""
     for turn in grouped.turns:
         turn.pieces = turn.pieces or turn.calls
     messages, origins = _write_turns(grouped, rules, omitted)
@@ -80,7 +87,7 @@ def _write_turns(
 ) -> tuple[list[dict[str, Any]], list[Message]]:
     """Return the UI messages for all turns, and for each of them the stored message on which its
     later changes are reported."""
-    # A UI message holds several turns, and stands where its last one does.
+    # A UI message can span several turns. It is written at the position of its last turn.
     last_turns = {id(piece.message): turn for turn in grouped.turns for piece in turn.pieces}
     to_convert = _messages_to_convert(grouped)
     pieces = {
@@ -112,8 +119,11 @@ def _write_turns(
 def _with_users_before_calls(
     messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> list[dict[str, Any]]:
-    """A user's text between two messages of the model, where the second one begins with a call.
-    They cannot be joined: the app may go on with the last one, under its id."""
+    """Insert a placeholder user message between an assistant's text and a following assistant
+    message with tool calls, for models that reject a call directly after text.
+
+    The two messages cannot be merged instead, because the app may continue the last one by its id.
+    """
     separated: list[dict[str, Any]] = []
     is_after_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
@@ -133,8 +143,8 @@ def _has_call(parts: Iterable[Part]) -> bool:
 
 
 def _messages_to_convert(grouped: GroupedTurns) -> set[int]:
-    """The ids of the messages that need a new form: those that are no UI messages, and texts and
-    reasoning that share a turn with one."""
+    """Return the `id()` of each message that must be converted: messages in other formats, and UI
+    messages that contain only text and reasoning and share a turn with such a message."""
     to_convert: set[int] = set()
     for turn in grouped.turns:
         ui_messages = []
@@ -155,7 +165,7 @@ def _is_text_or_reasoning(message: Message) -> bool:
 
 
 def _is_ui_message(message: Message) -> bool:
-    """Whether the message is a UI message already."""
+    """Whether a stored message is already a valid UI message, and needs no conversion."""
     source = message.get("source")
     if source is not None and source["format"] != "ai-sdk":
         return False
@@ -167,7 +177,7 @@ def _is_ui_message(message: Message) -> bool:
 
 def _is_ui_part(part: Part, came_as_ui_message: bool) -> bool:
     kind = part["type"]
-    if "providerOptions" in part:  # of a model message; in a UI message, nothing reads it
+    if "providerOptions" in part:  # Only model messages use this field.
         return False
     if kind == "reasoning":
         return isinstance(part.get("text"), str)
@@ -180,15 +190,19 @@ def _is_ui_part(part: Part, came_as_ui_message: bool) -> bool:
 
 
 def shown_message(message: Message) -> dict[str, Any] | None:
-    """A UI message with files, data or sources as a screen has it: no model gets all of them. None
-    for others, whose calls may have their results in other messages."""
+    """Return a stored message as a UI message for display, including the files, data and sources
+    that a request to a model would drop.
+
+    Returns None if the message is not a UI message, contains only text and reasoning, or contains
+    tool calls, whose results may be in other messages.
+    """
     has_more_than_text = _is_ui_message(message) and not _is_text_or_reasoning(message)
     if not has_more_than_text or _has_call(message["parts"]):
         return None
     return _ui_message(message, message["role"], message["parts"])
 
 
-# A message that came as a UI message.
+# Writing messages that the client sent as UI messages.
 
 
 def _adapted_messages(
@@ -198,17 +212,20 @@ def _adapted_messages(
     rules: Rules,
     omitted: Omissions,
 ) -> list[dict[str, Any]]:
-    """The message with the parts that the model can take. Files in the outputs of a step follow it
-    in a user's message, which divides the message."""
+    """Write a stored UI message with only the parts that the model accepts.
+
+    Files in tool outputs move into a user message after their step, which can split the message
+    into several. `pieces` maps `id(part)` to the piece for that part.
+    """
     parts: list[Part] = []
-    files: dict[int, list[Part]] = {}  # by the id of the part that had them
+    files: dict[int, list[Part]] = {}  # Keyed by `id()` of the part that contained the files.
     lost: list[Piece] = []
     for part in message["parts"]:
         piece = pieces.get(id(part))
         if piece is None:
             if part_kind(part) == UNSEEN:
                 parts.append(part)
-            continue  # blank text
+            continue  # Blank text has no piece, and is dropped.
         adapted = _adapted_part(piece, rules)
         if isinstance(adapted, str):
             omitted.add_dropped(piece, adapted)
@@ -239,9 +256,12 @@ def _adapted_messages(
 
 
 def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
-    """The files in a tool part's output, which the SDK would send as text. Plain base64 stays,
-    except in MCP's shape: the SDK's documentation has it for a tool's `toModelOutput`, which would
-    take a label for the file."""
+    """Return the files in a tool part's output as file parts, because the SDK would otherwise send
+    them to the model as text.
+
+    Plain base64 stays in the output, unless it has MCP's shape. The SDK's documentation uses plain
+    base64 for a tool's `toModelOutput`, which would mistake our replacement label for the file.
+    """
     if call.kind != CALL or "output" not in part or is_hosted(call):
         return []
     media = [parse_media(each) for each in split_media(part["output"]).media]
@@ -254,8 +274,12 @@ def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
 def _with_files_after_steps(
     message: dict[str, Any], files: dict[int, list[Part]]
 ) -> list[dict[str, Any]]:
-    """A message in several, with the files of a step behind it once its calls have ended. The last
-    one keeps the id: the app may go on with it."""
+    """Split a UI message after each step whose tool outputs had files, and insert a user message
+    with those files if all of the step's calls have finished.
+
+    `files` maps `id(part)` to that part's files. The message with the last step keeps the original
+    id, because the app may continue it.
+    """
     steps: list[list[Part]] = [[]]
     for part in message["parts"]:
         if part["type"] == "step-start" and any(id(each) in files for each in steps[-1]):
@@ -275,8 +299,11 @@ def _with_files_after_steps(
 
 
 def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
-    """The parts with each step that has no call any more in one with the next. Each step becomes a
-    message of the model, and a call in the second of two would not follow a user's."""
+    """Merge each step that has no tool call into the next step, by removing the `step-start` part.
+
+    The SDK turns every step into an assistant message, and some models reject a tool call that
+    directly follows another assistant message.
+    """
     joined: list[Part] = []
     has_call = False
     for part in parts:
@@ -290,13 +317,15 @@ def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
 
 
 def _ui_message(message: Message, role: str, parts: list[Part]) -> dict[str, Any]:
-    """A UI message from the store's fields."""
+    """Build a UI message with this role and these parts, and the stored message's id and
+    metadata."""
     ui_message = {"id": message.get("id") or _id_by_position(message), "role": role, "parts": parts}
     return {**ui_message, "metadata": message["metadata"]} if message["metadata"] else ui_message
 
 
 def _adapted_part(piece: Piece, rules: Rules) -> Part | str:
-    """A part as the model can take it, or why it cannot."""
+    """Return a UI part in a form that the model accepts, or the reason as a string if there is
+    none."""
     part = piece.part
     if piece.kind == CALL:
         tool_part = _tool_part(piece)
@@ -322,18 +351,20 @@ def _with_name(part: Part, name: str) -> Part:
 
 
 def _tool_part(call: Piece) -> Part | str:
-    """A tool part with the result that the call has by now."""
+    """Return a call's tool part, updated with the call's current id and result. Returns the reason
+    as a string if the part cannot be sent."""
     part = call.part
     if call.call_id != part["toolCallId"]:
         part = {**part, "toolCallId": call.call_id}
     if is_refused(part):
-        part = {**part, "state": "output-denied"}  # ai 6 gives the other one no result
+        # For the state `approval-responded`, ai 6 would send the call without a result.
+        part = {**part, "state": "output-denied"}
     if call.is_refused or object_or_empty(part.get("approval")).get("approved") is False:
         part = {name: value for name, value in part.items() if name not in _PROVIDER_FIELDS}
     result = call.results[0] if call.results else None
     is_replaced = result is not None and _is_store_placeholder(result.value)
     if result is None:
-        return {"input": {}, **part}  # The model may have been cut off before it.
+        return {"input": {}, **part}  # The model may have stopped before writing the input.
     if result.part is call.part and not is_replaced:
         return part
     if part.get("providerExecuted") is True:
@@ -360,7 +391,7 @@ def _with_result(part: Part, result: Piece) -> Part:
 _RESULT_FIELDS = frozenset({"state", "output", "errorText", "approval", "preliminary"})
 
 
-# A message that came in another format.
+# Converting messages that the client sent in another format.
 
 
 def _converted_messages(
@@ -414,7 +445,8 @@ def _id_by_position(message: Message) -> str:
 def _number_ids(
     messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> None:
-    """Ids are the keys of a screen's list, so each is there once."""
+    """Make message ids unique by appending a number to repeats, because UIs use them as list
+    keys."""
     earlier, counts = boundary.names, dict[str, int]()
     boundary.names = earlier.plus(message["id"] for message in messages)
     for message, origin in zip(messages, origins, strict=True):
@@ -444,7 +476,7 @@ def _converted_part(piece: Piece, speaker: str) -> Part | None:
 
 def _dynamic_tool_part(piece: Piece) -> Part:
     """Convert a tool call from another format, with its result, into a `dynamic-tool` part."""
-    # Not `tool-NAME`: this output was never in the shape of the tool's schema.
+    # A `tool-NAME` part would be validated against the tool's schema, which this output may fail.
     call = {"type": "dynamic-tool", "toolName": piece.name, "toolCallId": piece.call_id,
             "input": input_object(piece.value)}  # fmt: skip
     if piece.signature:
@@ -460,7 +492,7 @@ def _dynamic_tool_part(piece: Piece) -> Part:
 
 
 def provider_metadata(signature: Signature) -> dict[str, Any]:
-    """A signature where the AI SDK's provider packages look for it."""
+    """Wrap a reasoning signature in the metadata that the AI SDK's provider packages read."""
     if signature.provider == "openai":
         found = {"itemId": signature.id, "reasoningEncryptedContent": signature.value or None}
         return {"openai": found}

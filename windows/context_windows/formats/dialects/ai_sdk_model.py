@@ -1,6 +1,6 @@
-"""The AI SDK's model messages, as `generateText` takes and gives them.
+"""Parses and writes the AI SDK's model messages, which `generateText` accepts and returns.
 
-Shapes: ai 7.1.5 (`prompt/content-part.ts`, `messages/validate-model-messages.ts`).
+Source: ai 7.1.5 (`prompt/content-part.ts`, `messages/validate-model-messages.ts`).
 """
 
 from itertools import groupby
@@ -37,14 +37,14 @@ _PreparedMessage = tuple[str, list[Piece], list[Part]]
 """A message that is being assembled: its role, the pieces it is written from, and its content."""
 
 
-# A model message has a role and a content in the same way as a message of Anthropic.
+# A model message has the same `role` and `content` structure as a message of Anthropic's API.
 parse_message = anthropic.parse_message
 detect_style = anthropic.detect_style
 build_message = anthropic.build_message
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
+    """Write the turns as `{"messages": […]}`, for `generateText` with `allowSystemInMessages`."""
     boundary = grouped.boundary
     written: list[_PreparedMessage] = []
     for turn in grouped.turns:
@@ -75,7 +75,11 @@ def _turn_content(turn: Turn, omitted: Omissions) -> list[Part]:
 
 
 def _joins(turn: Turn, rules: Rules) -> bool:
-    """Whether a model's turn joins its last message: Gemini refuses a call behind one."""
+    """Whether an assistant turn is merged into an assistant message directly before it.
+
+    Turns with tool calls are merged, because Gemini rejects a call after another assistant message.
+    Turns that were converted from another format are merged too.
+    """
     return not rules.is_history and (bool(turn.calls) or turn.pieces[0].original is None)
 
 
@@ -128,7 +132,8 @@ def _parts(piece: Piece, omitted: Omissions) -> list[Part]:
 
 
 def _with_options(part: Part, piece: Piece) -> Part:
-    """The part with what its provider package wants to have back."""
+    """Return the part with the `providerOptions` that the AI SDK's provider package needs back,
+    such as a reasoning signature. They are omitted if the model would reject them."""
     options = piece.part.get("providerOptions") or piece.part.get("providerMetadata")
     if piece.is_refused:
         return part
@@ -171,17 +176,19 @@ def _call(call: Piece, omitted: Omissions) -> list[Part]:
 
 
 def _has_provider_result(call: Piece) -> bool:
-    """Whether the provider's own result is still there; else the call is like any other."""
+    """Whether a call that the provider ran still has its original result, and this provider accepts
+    it. Otherwise the call is sent as an ordinary tool call."""
     return bool(call.results) and not is_placeholder(call.results[0].value) and not call.is_refused
 
 
 def _tool_messages(turn: Turn, rules: Rules, omitted: Omissions) -> list[_PreparedMessage]:
-    """The tool messages behind a model's turn, and the media that they cannot hold."""
+    """Write the tool messages that follow an assistant turn, and then a user message with any media
+    that the model does not accept inside tool results."""
     if not turn.calls:
         return []
     messages: list[_PreparedMessage] = []
     files_after: list[Part] = []
-    # Results that came in messages of their own stay there.
+    # Results that the client sent in separate tool messages stay in separate messages.
     for _, run in groupby(
         _app_results(turn, rules), lambda each: None if each.original is None else id(each.message)
     ):
@@ -233,7 +240,7 @@ def _approval_responses(turn: Turn) -> list[Part]:
 
 
 def _hosted_result(result: Piece, omitted: Omissions) -> Part:
-    """The result of a tool that the provider ran, in the provider's own shape."""
+    """Write the result of a tool that the provider ran, keeping the provider's output structure."""
     part = _result(result, omitted)
     if result.part["type"] == "tool-result" or isinstance(result.value, str) or result.is_error:
         return part
@@ -258,7 +265,8 @@ def _result(result: Piece, omitted: Omissions) -> Part:
 
 
 def _is_output_media(item: Part) -> bool:
-    """Whether an item of an output is media as ai 6 and 7 take it: `image-data`, `file-url` …"""
+    """Whether an item of a tool output is media in a form that ai 6 and 7 accept, such as
+    `image-data` or `file-url`."""
     return string_or_empty(item.get("type")).startswith(("image-", "file-"))
 
 
@@ -292,7 +300,8 @@ def _output(piece: Piece) -> Part:
 
 
 def _is_native_media(part: Part, media: Media) -> bool:
-    """Whether a file is as model messages have it. ai 6 takes no object as its data."""
+    """Whether a media part is already valid in a model message. Its data must be a string, because
+    ai 6 does not accept an object there."""
     data = part.get("data", part.get("image"))
     return isinstance(data, str) and data.endswith(media.data or media.url) and "mediaType" in part
 

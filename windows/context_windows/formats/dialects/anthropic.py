@@ -1,7 +1,8 @@
-"""Anthropic's Messages API.
+"""Parses and writes the messages of Anthropic's Messages API.
 
-Shapes: types of anthropic 2.23.0 (`types/*_block_param.py`). Its blocks are parts already, so they
-are kept as they come.
+Content blocks are stored unchanged, because they are already valid parts.
+
+Source: the types of anthropic 2.23.0 (`types/*_block_param.py`).
 """
 
 from collections.abc import Collection, Sequence
@@ -52,20 +53,21 @@ _FIELDS = {
     "tool_result": {"type", "tool_use_id", "content", "is_error", "status", "toolset_name"},
     "container_upload": {"type", "file_id"},
 }
-"""The members that the API knows, by block. It refuses any other, so blocks from other formats
-keep only these."""
+"""The fields that the API accepts, by block type. The API rejects unknown fields, so blocks from
+other formats are reduced to these."""
 
 _TEXT_FIELDS = {"type", "text"}
 
 _SERVER_TOOL_SUFFIXES = ("server_tool_use", "mcp_tool_use", "_tool_result")
-"""Ends of the types of blocks in which Anthropic's own tools stand."""
+"""Suffixes of the block types for calls and results of server tools, which Anthropic runs."""
 
 _PreparedMessage = tuple[str, list[Piece], list[Part]]
 """A message that is being assembled: its role, the pieces it is written from, and its blocks."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of a message; an answer's other members are kept apart."""
+    """Convert a message into a role and the parts that are stored. Other fields, such as a
+    response's `usage`, do not become parts. Raises `FormatError` if the message is invalid."""
     role = require_text(message.get("role"), "role")
     content = message.get("content")
     if isinstance(content, str):
@@ -74,12 +76,16 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
 
 
 def detect_style(message: dict[str, Any]) -> str | None:
-    """Whether text is written as a string or in a list."""
+    """Return "list" if the message's `content` is a list, and None if it is a string."""
     return "list" if isinstance(message.get("content"), list) else None
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The message that such parts usually came from."""
+    """Convert stored parts back into a message, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     parts = message["parts"]
     if style is None and len(parts) == 1 and parts[0].keys() == {"type", "text"}:
         return {"role": message["role"], "content": parts[0]["text"]}
@@ -87,18 +93,21 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
 
 
 class _Before(NamedTuple):
-    """What stands before a seam."""
+    """The state that this dialect saves about the finalized messages of a request, in order to
+    write the later ones. The ids of all their server tool calls are in `Boundary.names`."""
 
     is_apart: bool = False
-    """Whether the last message stays apart from one of the same role."""
+    """Whether the last message must stay separate from a following message with the same role."""
     waiting_runs: frozenset[str] = frozenset()
+    """The ids of the server tool calls whose result may still arrive."""
     half_runs: frozenset[str] = frozenset()
-    """See `_unpaired_server_calls`. `Boundary.names` has the ids of all runs."""
+    """The ids of the server tool calls that are dropped because the call or its result is
+    missing."""
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"system": […], "messages": […]}`, for `messages.create`. `system` is "" if there is
-    none."""
+    """Write the turns as `{"system": […], "messages": […]}`, for `messages.create`. `system` is ""
+    if there is no system prompt."""
     boundary = grouped.boundary
     before = msgspec.convert(boundary.of_dialect or (), _Before)
     unpaired, waiting = _unpaired_server_calls(grouped.turns, before, boundary)
@@ -172,7 +181,8 @@ def _joins_previous(
 
 
 def _is_apart(piece: Piece, role: str) -> bool:
-    """A message that came in this format stays apart: the API joins messages itself."""
+    """Whether the piece's message stays separate from its neighbours, because the client sent it in
+    this format and with this role. The API merges such consecutive messages itself."""
     return piece.original is not None and piece.original["role"] == role
 
 
@@ -186,7 +196,8 @@ def _message(
     is_text = len(blocks) == 1 and blocks[0].keys() == _TEXT_FIELDS
     is_string = is_text and isinstance(original["content"], str) and original["role"] == role
     message = {"role": role, "content": blocks[0]["text"] if is_string else blocks}
-    is_response = original.get("type") == "message"  # All its other members are facts about it.
+    # The other fields of a response only describe it, and do not belong in a request.
+    is_response = original.get("type") == "message"
     if is_response or len(original) == 2:
         return message
     return message | request_fields(original, "role", "content")
@@ -195,7 +206,8 @@ def _message(
 def _breakpoint_blocks(
     system: list[Part], written: Sequence[_PreparedMessage], omitted: Omissions
 ) -> list[BreakpointBlock]:
-    """The blocks that have `cache_control`."""
+    """List the blocks that contain a cache breakpoint (`cache_control`), in request order, each
+    with a callback that removes its breakpoints."""
     return [
         BreakpointBlock(
             breakpoints,
@@ -238,7 +250,8 @@ def _blocks(
         omitted.add(pieces[-1], "reasoning_dropped", "thinking that led to nothing")
         pieces = pieces[:-1]
     blocks: list[Part] = []
-    calls: list[Piece] = []  # calls come last, or after what follows them the results seem missing
+    # Converted tool calls go last. If other blocks follow them, the API reports missing results.
+    calls: list[Piece] = []
     for piece in pieces:
         block = _block(piece, speaker, omitted)
         if not isinstance(block, str) and unpaired and _server_call_id(piece) in unpaired:
@@ -248,7 +261,7 @@ def _blocks(
         elif piece.kind == CALL and piece.original is None:
             calls.append(piece)
         else:
-            if piece.kind in (REASONING, CALL):  # it is bound to what stands before it
+            if piece.kind in (REASONING, CALL):  # The blocks before it must keep their order.
                 blocks += map(_tool_use, calls)
                 calls = []
             elif calls:
@@ -260,7 +273,8 @@ def _blocks(
 
 
 def _server_call_id(piece: Piece) -> str:
-    """The id of a call that Anthropic made itself, "" for all else."""
+    """Return the call id if the piece is a call or result of a tool that Anthropic ran, or else
+    ""."""
     if piece.kind != OTHER or not piece.part["type"].endswith(_SERVER_TOOL_SUFFIXES):
         return ""
     return str(piece.part.get("id") or piece.part.get("tool_use_id"))
@@ -269,8 +283,12 @@ def _server_call_id(piece: Piece) -> str:
 def _unpaired_server_calls(
     turns: list[Turn], before: _Before, boundary: Boundary
 ) -> tuple[frozenset[str], frozenset[str]]:
-    """The ids of Anthropic's own calls of which one half is missing for good, and of those that
-    still wait (`pause_turn`). A call waits until a user speaks, or an answer brings its result."""
+    """Find the server tool calls (tools that Anthropic runs) that lack their call or their result.
+
+    Returns the ids that will never be paired, and the ids that are still waiting for a result
+    (`pause_turn`). A call waits until a response contains its result or a user message follows.
+    Raises `CrossesBoundary` if that affects a message that is already finalized.
+    """
     waiting = set(before.waiting_runs)
     given_up: set[str] = set()
     orphans: set[str] = set()
@@ -300,7 +318,7 @@ def _unpaired_server_calls(
 
 
 def _block(piece: Piece, speaker: str, omitted: Omissions) -> Part | str:
-    """The block of a piece, or why there is none."""
+    """Write the content block for a piece. Returns the reason as a string if it cannot be sent."""
     part = piece.part
     if piece.kind == RESULT:
         return _result(piece, omitted)
@@ -340,7 +358,7 @@ def _converted_block(piece: Piece) -> Part | str:
 
 
 def _original_block(part: Part) -> Part:
-    """A block as it came, without what only an answer has."""
+    """Return a block without nulls and `parsed_output`, which only responses may contain."""
     if None not in part.values() and "parsed_output" not in part:
         return part
     return {
@@ -349,8 +367,8 @@ def _original_block(part: Part) -> Part:
 
 
 def _with_known_fields(part: Part) -> Part | None:
-    """A block without what the API does not know, and without the nulls of an answer. None if the
-    block itself is unknown."""
+    """Return a block without nulls and without fields that the API does not accept. Returns None if
+    the block's type is unknown."""
     known = _FIELDS.get(part.get("type", ""))
     if known is None:
         return None
@@ -368,7 +386,11 @@ def _tool_use(call: Piece) -> Part:
 
 
 def input_object(value: Any) -> dict[str, Any]:
-    """A call's input as the object that most providers want. What is none stands in one."""
+    """Convert a tool call's input into an object, which most providers require.
+
+    A string that contains a JSON object is decoded, and None becomes {}. Any other value that is
+    not an object is wrapped as `{"input": value}`.
+    """
     if isinstance(value, str):
         decoded = decoded_object(value)
         return {"input": value} if decoded is None else decoded
@@ -383,9 +405,13 @@ def system_before_user(
     boundary: Boundary,
     omitted: Omissions,
 ) -> list[dict[str, Any]]:
-    """Messages where system text must have an answer behind it, or nothing: the text is a user's if
-    the answer was left out. `systems` are the stored messages of those with the role `system`."""
-    # The app goes on with a user's message if the answer that was left out is the last message.
+    """Change the role of mid-conversation system messages to `user` if a user message follows them.
+
+    Some models require that such a system message is last or is followed by an assistant message,
+    which may have been dropped. `systems` contains the stored message for each system message in
+    `messages`, in order. Raises `CrossesBoundary` if a finalized message would have to change.
+    """
+    # If the last message is an assistant message that was dropped, the app will add a user message.
     user_may_follow = boundary.ends_with == ASSISTANT
     roles = [message["role"] for message in messages] + [USER if user_may_follow else ""]
     if boundary.role == SYSTEM and roles[0] == USER:
@@ -406,7 +432,8 @@ def system_before_user(
 
 
 def thinking_block(piece: Piece) -> Part | None:
-    """The block of reasoning, None unless it has Anthropic's signature."""
+    """Write reasoning as a `thinking` or `redacted_thinking` block. Returns None if the reasoning
+    has no signature from Anthropic."""
     signature = piece.signature
     if signature is None or signature.provider != "anthropic":
         return None
@@ -419,7 +446,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
     part = result.part
     has_original = result.original is not None
     if "tool_use_id" in part and _is_acceptable(part, has_original):
-        # As it came: thinking that followed is bound to it.
+        # Keep the result unchanged if possible: the signatures of later thinking depend on it.
         is_foreign = has_foreign_media(result, lambda block: "source" in block)
         if omitted.is_as_it_came(result) and not is_foreign:
             return {**_original_block(part), "tool_use_id": result.call_id}
@@ -439,7 +466,7 @@ def _result(result: Piece, omitted: Omissions) -> Part:
 
 
 def _is_acceptable(result: Part, has_original: bool) -> bool:
-    """Whether the API takes a result's content as a client wrote it."""
+    """Whether the API accepts the `content` of a `tool_result` block as the client wrote it."""
     content = result.get("content")
     if not isinstance(content, list):
         return isinstance(content, str) and not content.isspace() and content != ""
@@ -454,7 +481,7 @@ def _is_acceptable(result: Part, has_original: bool) -> bool:
 
 
 def media_block(part: Part, media: Media | None) -> Part | None:
-    """An image or a document, None where Claude takes none such."""
+    """Write media as an `image` or `document` block. Returns None if Claude does not accept it."""
     if "source" in part:
         return _with_known_fields(part)
     if media is None:

@@ -1,9 +1,11 @@
-"""Amazon Bedrock's Converse API.
+"""Parses and writes the messages of Amazon Bedrock's Converse API.
 
-Shapes: botocore 1.45.8 (`data/bedrock-runtime`, `ContentBlock`). A block has no `type`, but one
-member that names its kind. Each block becomes the part that other formats know. What only Bedrock
-has stands in the part's `bedrock`, and a block without such a part is kept whole. Bytes are base64,
-as in Bedrock's own JSON.
+A content block has no `type`; the name of its single field gives its kind. Each block is converted
+into the equivalent part that the other formats use, with Bedrock-only fields under the part's
+`bedrock` key. A block without an equivalent is stored unchanged. Bytes are stored as base64, as in
+Bedrock's JSON.
+
+Source: botocore 1.45.8 (`data/bedrock-runtime`, `ContentBlock`).
 """
 
 import re
@@ -49,23 +51,25 @@ from context_windows.messages.shapes import (
 )
 
 NAME_CHARACTERS_MAX = 180
-"""Of a document's name. Bedrock takes 200, and a repeated name gets a number."""
+"""The length to which a document's name is truncated. Bedrock allows 200 characters; the rest is
+reserved for the number that is appended to a duplicate name."""
 DOCUMENT_TEXT = "[document]"
-"""Bedrock refuses a message that has a document but no text."""
+"""The text added to a message that has a document but no text, which Bedrock would reject."""
 
 _FILES = ("image", "document", "video", "audio")
 _MIMES = {
     (mime.partition("/")[0] if mime.startswith(_FILES) else "document", format): mime
     for mime, format in reversed(BEDROCK_FORMATS.items())
 }
-"""By the kind of block and its `format`."""
+"""MIME types, keyed by the kind of block and its `format`, such as `("image", "png")`."""
 
 _FULL_FEATURE_PROVIDERS = ("anthropic", "amazon")
-"""The providers whose models take cache points, and a `status` in a tool's result."""
+"""The providers whose models accept cache points, and a `status` and images in tool results."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the canonical parts of a `Message`."""
+    """Convert a Converse `Message` into a role and the parts that are stored. Raises `FormatError`
+    if the message is invalid."""
     role, content = require_text(message.get("role"), "role"), message.get("content")
     if isinstance(content, str):
         return role, [{"type": "text", "text": content}]
@@ -86,7 +90,8 @@ def _part(block: Part, role: str, field: str) -> Part:
 
 
 def _canonical(kind: str, value: Part, role: str, field: str) -> Part | None:
-    """The part of a block. None if only Bedrock knows it, as the tools that it ran itself."""
+    """Convert the content block `{kind: value}` into a part. Returns None if the block has no
+    equivalent in other formats, such as the call of a tool that Bedrock ran itself."""
     if kind == "toolUse" and value.get("type") != "server_tool_use":
         call_id = require_text(value.get("toolUseId"), f"{field}.toolUseId")
         name = require_text(value.get("name"), f"{field}.name")
@@ -135,7 +140,7 @@ def _with_rest(part: Part, value: Part, *known: str) -> Part:
 
 
 def _texts(blocks: Any) -> list[str]:
-    """The texts of blocks that are nothing else."""
+    """Return the text of each block if `blocks` is a list of plain text blocks, or else []."""
     if not isinstance(blocks, list):
         return []
     texts = [block.get("text") for block in blocks if isinstance(block, dict) and len(block) == 1]
@@ -144,7 +149,8 @@ def _texts(blocks: Any) -> list[str]:
 
 
 def _result_part(value: Part, field: str) -> Part:
-    """The output is a text or an object if the result has just that, else a list of parts."""
+    """Convert a `toolResult` block into a part. Its output is a string for a single text block, an
+    object for a single JSON block, and otherwise a list of parts."""
     call_id = require_text(value.get("toolUseId"), f"{field}.toolUseId")
     blocks = objects(value.get("content"), f"{field}.content")
     output: Any
@@ -196,11 +202,11 @@ def _file_part(kind: str, value: Part) -> Part | None:
 
 
 def detect_style(message: dict[str, Any]) -> None:
-    """Messages are written in one way only."""
+    """Return None, because there is only one way to write a Converse message."""
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The `Message` that such parts came from."""
+    """Convert stored parts back into a Converse `Message`, as the reverse of `parse_message`."""
     return {"role": message["role"], "content": [_rebuild_block(part) for part in message["parts"]]}
 
 
@@ -266,7 +272,8 @@ def _file_block(media: Media, rest: Part) -> Part:
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"system": […], "messages": […]}`, for `converse` and `converse_stream`."""
+    """Write the turns as `{"system": […], "messages": […]}`, for `converse` and
+    `converse_stream`."""
     writer = _Writer(grouped, rules, omitted)
     for turn in grouped.turns:
         writer.write(turn)
@@ -275,7 +282,8 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 
 
 class _Writer:
-    """Writes turn after turn. In a request, user and assistant take turns."""
+    """Builds a Converse request turn by turn. Consecutive turns with the same role are merged,
+    because Bedrock requires user and assistant messages to alternate."""
 
     def __init__(self, grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> None:
         self.system: list[Part] = []
@@ -285,11 +293,13 @@ class _Writer:
         self._has_all_features = (
             not rules.model.name or rules.model.provider in _FULL_FEATURE_PROVIDERS
         )
-        self._is_unknown = rules.model.media is None  # such as the ARN of an inference profile
+        # A model is unknown if, for example, its name is the ARN of an inference profile.
+        self._is_unknown = rules.model.media is None
         self._last: list[Piece] = []
-        """The last piece of the last message, if there is one."""
+        """The last piece of the last message written, as a list that is empty at the start."""
         self._names: Counter[str] = Counter()
-        """Of the documents behind the seam."""
+        """How often this writer has used each document name. `Boundary.names` counts the names in
+        earlier, finalized messages."""
         self._boundary = grouped.boundary
         self._breakpoint_blocks = grouped.breakpoint_blocks
 
@@ -329,7 +339,7 @@ class _Writer:
                 self._omitted.add_dropped(piece, block)
         while blocks and blocks[-1][1].kind == REASONING and not self._rules.is_history:
             self._omitted.add(blocks.pop()[1], "reasoning_dropped", "reasoning that led to nothing")
-        # Calls come last, or after what follows them the results seem missing.
+        # Tool calls go last. If other blocks follow them, the API reports missing results.
         if not any(piece.kind == REASONING or _is_from_bedrock(piece) for _, piece in blocks[1:]):
             blocks.sort(key=lambda each: each[1].kind == CALL)
         kinds = {kind for block, _ in blocks for kind in block}
@@ -363,7 +373,8 @@ class _Writer:
                 self._add_cache_point(content, block, piece)
 
     def _open_content(self, speaker: str, has_content: bool) -> list[Part]:
-        """The list to which the speaker's next blocks are added."""
+        """Return the content list to which the speaker's next blocks are appended, starting a new
+        message if necessary. `has_content` is false if the blocks are only cache points."""
         if speaker == SYSTEM and not self._rules.is_history:
             return self.system
         if not self.messages and speaker == self._boundary.role:
@@ -383,7 +394,8 @@ class _Writer:
     def _add_cache_point(self, content: list[Part], block: Part, piece: Piece) -> None:
         before = piece.message["parts"][piece.position - 1]
         if "document" in content[-1] and before["type"] == "text" and before["text"].isspace():
-            content.append({"text": before["text"]})  # Few documents take a point right behind.
+            # Few document types allow a cache point directly after them, so keep the blank text.
+            content.append({"text": before["text"]})
         content.append(block)
         self._breakpoint_blocks.append(
             BreakpointBlock(
@@ -398,7 +410,8 @@ class _Writer:
         )
 
     def _block(self, piece: Piece, speaker: str) -> Part | str:
-        """The block of a piece, or why there is none."""
+        """Write the content block for a piece. Returns the reason as a string if it cannot be
+        sent."""
         part = piece.part
         rest = object_or_empty(part.get("bedrock")) if _is_from_bedrock(piece) else {}
         if piece.kind == TEXT:
@@ -417,7 +430,8 @@ class _Writer:
         return f"Bedrock's messages cannot hold {part['type']} of this kind"
 
     def _with_valid_name(self, block: Part, piece: Piece) -> Part:
-        """A document with a name that Bedrock takes, and that no earlier one has."""
+        """Return a document block with a name that Bedrock accepts and that is unique in the
+        request. Other blocks are returned unchanged."""
         given = object_or_empty(block.get("document")).get("name")
         if not isinstance(given, str) or self._rules.is_history:
             return block
@@ -433,7 +447,11 @@ class _Writer:
         return {"document": {**block["document"], "name": name}}
 
     def _reasoning(self, piece: Piece) -> Part | str:
-        """Converse does not say which model answered, so the kind of reasoning has to."""
+        """Write a `reasoningContent` block. Returns the reason as a string if it cannot be sent.
+
+        A Converse response does not name its model, so the signature, or the lack of one, has to
+        show which models can read the reasoning.
+        """
         signature, model = piece.signature, self._rules.model
         if signature is None:
             is_accepted = (
@@ -453,7 +471,8 @@ class _Writer:
         return {"reasoningContent": {"reasoningText": signed}}
 
     def _result(self, result: Piece, files_after: list[Piece]) -> Part:
-        """A result's block. Media that the model may not take there goes to `files_after`."""
+        """Write a `toolResult` block. Media that the model may not accept inside a tool result is
+        appended to `files_after` instead."""
         part, is_native = result.part, _is_from_bedrock(result) and "tool_call_id" in result.part
         block: Part = {"toolUseId": result.call_id, "content": self._content(result, files_after)}
         if is_native:
@@ -511,8 +530,9 @@ def _is_from_bedrock(piece: Piece) -> bool:
 
 
 def with_bytes(value: Any, name: str = "") -> Any:
-    """A part of a request for Bedrock as boto3 takes it: with bytes where JSON has base64."""
-    if name in ("input", "json", "metadata"):  # These are the application's own.
+    """Return a copy of a Bedrock request, or of a value in it, with base64 strings decoded into the
+    `bytes` that boto3 expects. `name` is the name of the field that contains `value`."""
+    if name in ("input", "json", "metadata"):  # These fields contain the application's data.
         return value
     if isinstance(value, dict):
         return {field: with_bytes(each, field) for field, each in value.items()}

@@ -1,8 +1,10 @@
-"""Gemini's contents, as google-genai and Google's JavaScript SDK have them.
+"""Parses and writes Gemini's `Content` objects, as used by google-genai and the JavaScript SDK.
 
-Shapes: google-genai 3.10.0, `types.Part`. Its parts have no `type`, and their members are written
-`functionCall` or `function_call`. Calls often have no id: then the name is the id, with a number
-for the second call of that name in a message.
+Gemini's parts have no `type`, and their fields can be in camelCase (`functionCall`) or snake_case
+(`function_call`). A tool call often has no id. Its name then serves as the id, with a number
+appended for further calls of that tool in the same message.
+
+Source: google-genai 3.10.0, `types.Part`.
 """
 
 from collections import Counter
@@ -45,7 +47,7 @@ from context_windows.messages.shapes import (
 MODEL = "model"
 
 SKIPPED_SIGNATURE = "skip_thought_signature_validator"
-"""Google's documented stand-in for calls that another model made."""
+"""Google's documented placeholder for the thought signature of a tool call by another model."""
 
 _SNAKE = {
     "functionCall": "function_call",
@@ -61,7 +63,8 @@ _CAMEL = {snake: camel for camel, snake in _SNAKE.items()}
 
 
 def parse_message(content: dict[str, Any]) -> ParsedMessage:
-    """The role and the canonical parts of a `Content`."""
+    """Convert a `Content` into a role and the parts that are stored. Raises `FormatError` if the
+    content is invalid."""
     role = content.get("role") or USER
     counts: Counter[str] = Counter()
     parts = [
@@ -119,7 +122,8 @@ def _file(part: Part) -> Part | None:
 
 
 def _output(function_response: Part) -> Any:
-    """The object that a function returned. With files it is a list: a text, and the files."""
+    """Return the output of a `functionResponse`: its `response` object, or, if it has files, a list
+    with a text part followed by the file parts."""
     response, parts = function_response.get("response"), function_response.get("parts")
     given = parts if isinstance(parts, list) else ()
     files = [file for part in given if isinstance(part, dict) and (file := _file(_in_camel(part)))]
@@ -139,13 +143,18 @@ def _id_by_name(name: str, counts: Counter[str]) -> str:
 
 
 def detect_style(content: dict[str, Any]) -> str | None:
-    """How members are written: as the API does it, or as the Python SDK's dumps do."""
+    """Return "snake" if the parts use snake_case fields, as the Python SDK's dumps do, and None if
+    they use the API's camelCase."""
     names = (name for part in content["parts"] for name in part)
     return "snake" if any(name in _CAMEL for name in names) else None
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The `Content` that such parts usually came from."""
+    """Convert stored parts back into a `Content`, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     counts: Counter[str] = Counter()
     parts = [_rebuild_part(part, counts) for part in message["parts"]]
     role = MODEL if message["role"] == ASSISTANT else message["role"]
@@ -206,7 +215,8 @@ def _named(call_id: str, name: str, counts: Counter[str], payload: Part) -> Part
 
 
 def _in_snake(value: Any) -> Any:
-    """The members of parts in the Python SDK's writing; arguments and outputs stay."""
+    """Rename Gemini's fields to snake_case, recursively. Tool arguments and outputs are
+    unchanged."""
     if isinstance(value, list):
         return [_in_snake(one) for one in value]
     if not isinstance(value, dict):
@@ -218,8 +228,10 @@ def _in_snake(value: Any) -> Any:
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"system_instruction": …, "contents": […]}`, for `generate_content` (the first goes into its
-    config). `system_instruction` is None if there is none."""
+    """Write the turns as `{"system_instruction": …, "contents": […]}`, for `generate_content`.
+
+    `system_instruction` belongs in the call's `config`, and is None if there is no system prompt.
+    """
     system: list[Part] = []
     boundary = grouped.boundary
     before = _outline(*boundary.of_dialect) if boundary.of_dialect else None
@@ -262,8 +274,11 @@ def _system_parts(turn: Turn, rules: Rules, omitted: Omissions) -> list[Part]:
 
 
 def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Content:
-    """Stands for the last content before a seam. It has no parts, and of its first and last piece
-    only what `_add_content` reads."""
+    """Build a stand-in for the last finalized content, so that `_joins` can be applied to it.
+
+    The stand-in has no parts. `ends` describes the content's first and last piece: the kind, and {}
+    if the client sent the piece in this format or None if not.
+    """
     return _Content(
         role, [Piece(kind, {}, {}, 0, original=original) for kind, original in ends], []
     )
@@ -277,15 +292,16 @@ def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
 
 
 def _add_content(contents: list[_Content], new: _Content, rules: Rules) -> None:
-    """Add parts; in a request, those of one speaker are one content. Responses stay alone in
-    theirs. What came in this format stays as it came, but a call must follow a user's content."""
+    """Append `new` to `contents`, or merge it into the last content if `_joins` requires that.
+    Raises `CrossesBoundary` if that last content is already finalized."""
     last = contents[-1] if contents and not rules.is_history else None
     if last and last.role == new.role and _joins(last, new):
         if not last.parts:
             raise CrossesBoundary
         last.pieces.extend(new.pieces)
         last.parts.extend(new.parts)
-        if any(one.kind == CALL for one in new.pieces):  # The model may have spoken before, too.
+        # The merged content now has a tool call, so it may have to join an earlier content too.
+        if any(one.kind == CALL for one in new.pieces):
             _add_content(contents, contents.pop(), rules)
     elif new.parts:
         contents.append(new)
@@ -297,7 +313,7 @@ def _joins(last: _Content, new: _Content) -> bool:
         return True
     before, first = last.pieces[-1], new.pieces[0]
     if before.original is None or first.original is None:
-        return last.pieces[0].kind != RESULT  # Function responses share a content with nothing.
+        return last.pieces[0].kind != RESULT  # Nothing is added to function responses.
     # The client's own contents stay separate, but Gemini rejects a call after a model's content.
     return before.message is first.message or any(one.kind == CALL for one in new.pieces)
 
@@ -341,7 +357,7 @@ def _add_responses(
 
 
 def _field(part: Part, name: str) -> Any:
-    """A member of a part in either spelling."""
+    """Return a field of a part, whether the part spells it in camelCase or in snake_case."""
     return part.get(name) or part.get(_SNAKE[name])
 
 
@@ -369,7 +385,8 @@ def _original_part(piece: Piece) -> Part | None:
 
 
 def _unchanged_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | None:
-    """A part as it came, without what only its writer takes if that is another model."""
+    """Return a part as the client sent it, without a signature or call id that this model would
+    reject. Returns None if the part must be converted instead."""
     part = _original_part(piece) if omitted.is_as_it_came(piece) else None
     if part is None or (piece.kind == REASONING and (piece.is_refused or piece.by_other_model)):
         return None
@@ -382,7 +399,7 @@ def _unchanged_part(piece: Piece, rules: Rules, omitted: Omissions) -> Part | No
             piece.call_id = piece.name
             omitted.add_message(piece.message, "field_dropped", "call id left out", piece.position)
     elif piece.kind == CALL:
-        piece.call_id = piece.name  # so a call that waits is known by its name
+        piece.call_id = piece.name  # Without an id, a pending call is known by its name.
     return part
 
 
@@ -396,7 +413,7 @@ def _converted_part(piece: Piece, rules: Rules) -> Part | None:
         call = {"name": piece.name, "args": input_object(piece.value)}
         if rules.ids_in_calls:
             return {"functionCall": {"id": piece.call_id, **call}}
-        piece.call_id = piece.name  # so a call that waits is known by its name
+        piece.call_id = piece.name  # Without an id, a pending call is known by its name.
         return {"functionCall": call}
     if piece.kind == MEDIA and piece.media:
         return _media(piece.media)
@@ -416,12 +433,13 @@ def _media(media: Media) -> Part | None:
 def _response(
     result: Piece, has_id: bool, rules: Rules, omitted: Omissions
 ) -> tuple[Part, list[Part]]:
-    """A function's response, which is an object, and the media that has to follow it. It has an id
-    if its call has one."""
+    """Write a tool result as a `functionResponse` part, and return it with the media parts that
+    must be sent after it. `has_id` is true if the matching call is sent with an id."""
     original = _original_part(result)
     if original is not None and omitted.is_as_it_came(result):
         response = _field(original, "functionResponse")
-        has_files = bool(response.get("parts")) and not rules.ids_in_calls  # since Gemini 3
+        # Files inside a response need Gemini 3, which is also the first version with call ids.
+        has_files = bool(response.get("parts")) and not rules.ids_in_calls
         if isinstance(response.get("response"), dict) and not has_files:
             _match_call_id(response, result, has_id, omitted)
             return original, []

@@ -1,7 +1,10 @@
-"""LangChain's messages, as `messages_to_dict` writes and `messages_from_dict` reads them.
+"""Parses and writes LangChain's messages, in the form of `messages_to_dict` and
+`messages_from_dict`.
 
-Shapes: langchain-core 1.9.5 (`messages/`). Its content blocks are those of the provider or its own;
-calls stand in `tool_calls` and often in the content again.
+A content block can be in the provider's format or in LangChain's. Tool calls are in `tool_calls`,
+and are often repeated in the content.
+
+Source: langchain-core 1.9.5 (`messages/`).
 """
 
 from typing import Any
@@ -43,7 +46,8 @@ _CALL_BLOCKS = ("tool_call", "tool_use", "function_call", "tool_call_chunk")
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the canonical parts of a message."""
+    """Convert a LangChain message into a role and the parts that are stored. Raises `FormatError`
+    if the message is invalid."""
     data = message_fields(message)
     names = message.get("id")
     is_dumped = "kwargs" in message and isinstance(names, list)
@@ -97,9 +101,16 @@ def _call(call: dict[str, Any], field: str) -> Part:
 
 
 def detect_style(message: dict[str, Any]) -> str | None:
-    """Words: `flat` if the members are not in `data`, as `message.model_dump()` writes them, `lc`
-    if they are in `kwargs`, `list` if the content is one, `calls` if Claude's calls are in it
-    too, and `reasoning` if that is in `additional_kwargs`."""
+    """Describe how a message was written, so that `build_message` can reproduce it.
+
+    Returns None for the usual form, or else some of these words, separated by spaces:
+
+    - `flat`: the fields are at the top level instead of in `data`, as `model_dump()` writes them.
+    - `lc`: the fields are in `kwargs`.
+    - `reasoning`: the reasoning is in `additional_kwargs`.
+    - `list`: the content is a list.
+    - `calls`: the content repeats the tool calls as Claude's `tool_use` blocks.
+    """
     data = message_fields(message)
     words = ["flat"] if data is message else ["lc"] if data is message.get("kwargs") else []
     content = data.get("content")
@@ -112,7 +123,11 @@ def detect_style(message: dict[str, Any]) -> str | None:
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The message that such parts usually came from."""
+    """Convert stored parts back into a LangChain message, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     words = (style or "").split()
     role, parts = message["role"], message["parts"]
     kind = _TYPES.get(role, "chat")
@@ -157,7 +172,11 @@ def _call_block(part: Part) -> Part:
 
 
 def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
-    """Calls by whether their arguments are an object: one other in `tool_calls` breaks the list."""
+    """Sort `(id, name, arguments)` tuples into the fields `tool_calls` and `invalid_tool_calls`.
+
+    A call is invalid if its arguments are not an object. A single such call in `tool_calls` would
+    make LangChain reject the whole list.
+    """
     fields: dict[str, list[Part]] = {"tool_calls": [], "invalid_tool_calls": []}
     for call_id, name, value in calls:
         if isinstance(value, str):
@@ -173,7 +192,7 @@ def _calls(calls: list[tuple[str, str, Any]]) -> dict[str, Any]:
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"messages": […]}`, for `messages_from_dict`."""
+    """Write the turns as `{"messages": […]}`, for `messages_from_dict`."""
     messages: list[dict[str, Any]] = []
     for turn in grouped.turns:
         if turn.pieces and (
@@ -188,7 +207,7 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 
 
 _NOT_SENT = ("tool_call_chunks", "chunk_position", "metadata")
-"""Members that a whole message has not. The last is the store's."""
+"""Fields removed from a request: those of streaming chunks, and the store's `metadata`."""
 
 
 def _fields(original: dict[str, Any]) -> dict[str, Any]:
@@ -198,7 +217,8 @@ def _fields(original: dict[str, Any]) -> dict[str, Any]:
 
 
 def _unchanged_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
-    """The members of a message as it came, if the turn is all of that message, unchanged."""
+    """Return a message's `data` as the client sent it, if the turn consists of exactly that message
+    and nothing in it has changed. Otherwise return None."""
     original = sole_original(turn.pieces)
     if original is None or len(turn.pieces) != len(turn.pieces[0].message["parts"]):
         return None
@@ -206,7 +226,7 @@ def _unchanged_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
         if piece.is_refused or not omitted.is_as_it_came(piece):
             return None
     for call in turn.calls:
-        # The content and `additional_kwargs` may have the call again, as it was.
+        # The content and `additional_kwargs` may repeat the call with its old id and name.
         came_as = call.part.get("tool_call_id"), call.part.get("name")
         is_renamed = (call.call_id, call.name) != came_as
         if is_renamed or call.call_id == NO_ID:
@@ -214,13 +234,13 @@ def _unchanged_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
     data = {**_fields(original), "type": _TYPES[turn.speaker]}
     if any(not isinstance(call.get("args"), dict) for call in data.get("tool_calls") or ()):
         return None
-    # Arguments that were no object may stand in one by now.
+    # Invalid arguments may have been wrapped in an object since, which makes the call valid.
     are_objects = all(isinstance(call.value, dict) for call in turn.calls)
     return None if data.get("invalid_tool_calls") and are_objects else data
 
 
 def _converted_data(turn: Turn, omitted: Omissions) -> dict[str, Any] | None:
-    """The members of a message from the pieces of a turn, None if nothing of it can be sent."""
+    """Build a message's `data` from the pieces of a turn. Returns None if nothing can be sent."""
     omitted.add_joined(turn.pieces)
     original = sole_original(turn.pieces)
     data = _fields(original) if original else {}
@@ -281,7 +301,8 @@ def _block(piece: Piece, omitted: Omissions) -> Part | None:
 
 
 def _thinking(piece: Piece) -> Part | None:
-    """Reasoning as the provider has it: LangChain's packages know their own provider's."""
+    """Write reasoning in the format of the provider that signed it, because each of LangChain's
+    provider packages reads only its provider's format. Returns None if it cannot be sent."""
     is_openais = piece.signature is not None and piece.signature.provider == "openai"
     return reasoning_item(piece) if is_openais else thinking_block(piece)
 

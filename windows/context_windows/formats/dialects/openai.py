@@ -1,7 +1,7 @@
-"""OpenAI's Chat Completions messages, also as DeepSeek, Kimi, Mistral, vLLM and OpenRouter take and
-give them.
+"""Parses and writes the messages of OpenAI's Chat Completions API, including the variants of
+DeepSeek, Kimi, Mistral, vLLM and OpenRouter.
 
-Shapes: types of openai 3.72.0 (`types/chat/chat_completion_*_message_param.py`).
+Source: the types of openai 3.72.0 (`types/chat/chat_completion_*_message_param.py`).
 """
 
 import json
@@ -51,12 +51,15 @@ _CONTENT_TYPES = frozenset({"text", "refusal", "image_url", "input_audio", "file
 _DETAILS = {"low": {"detail": "low"}, "high": {"detail": "high"}, "original": {"detail": "high"}}
 
 _OTHER_FORMATS = ("tool", "dynamic-tool", "mcp_call", "reasoning")
-"""Beginnings of the types of parts that the store would take for calls, results or the member
-`reasoning`."""
+"""Prefixes of part types that are rejected in `content`, because the store would mistake such a
+part for a tool call, a tool result or the message's `reasoning` field."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the canonical parts of a message. Its nulls mean "not given"."""
+    """Convert a chat message into a role and the parts that are stored.
+
+    A field that is null counts as absent. Raises `FormatError` if the message is invalid.
+    """
     given = message.get("role", "")
     role = ASSISTANT if given is None else require_text(given, "role")
     role = ASSISTANT if _without_repeats(role) == ASSISTANT else role
@@ -74,7 +77,7 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
         for position, call in enumerate(objects(calls, "tool_calls")):
             parts.append(_tool_call(call, f"tool_calls[{position}]"))
     function = message.get("function_call")
-    if isinstance(function, dict) and any(function.values()):  # Some servers give a blank one.
+    if isinstance(function, dict) and any(function.values()):  # Some servers send it empty.
         called = {"id": function.get("name"), "function": function}
         parts.append(_tool_call(called, "function_call"))
     if parts:
@@ -85,13 +88,17 @@ def parse_message(message: dict[str, Any]) -> ParsedMessage:
 
 
 def _without_repeats(text: str) -> str:
-    """A text without its repetitions. The stream helper of openai 3.75 joins all strings of the
-    chunks, also those that each chunk has whole."""
+    """Reduce a repeated string to one copy: "assistantassistant" becomes "assistant".
+
+    The stream helper of openai 3.75 concatenates the strings of all chunks, even for fields that
+    every chunk repeats in full.
+    """
     return text[: (text + text).find(text, 1)] if text else text
 
 
 def _reasoning_parts(message: dict[str, Any]) -> list[Part]:
-    """One part for all members with reasoning, so that compaction takes them together."""
+    """Combine all reasoning fields of a message into at most one part, so that they are kept or
+    dropped together."""
     texts = [string_or_empty(message.get(field)) for field in _REASONING_FIELDS]
     text = texts[0] or texts[1]
     details = message.get("reasoning_details")
@@ -153,7 +160,7 @@ def _tool_result(message: dict[str, Any], role: str) -> Part:
 def _tool_call(call: dict[str, Any], field: str) -> Part:
     kind = require_text(call.get("type") or "function", f"{field}.type")
     if kind != "custom" and isinstance(call.get("function"), dict):
-        kind = "function"  # also Kimi's `builtin_function`
+        kind = "function"  # This includes Kimi's `builtin_function`.
     target = call.get(kind)
     if not isinstance(target, dict):
         raise FormatError(f"{field}.{kind} must be an object.", f"{field}.{kind}")
@@ -168,14 +175,19 @@ def _tool_call(call: dict[str, Any], field: str) -> Part:
 
 
 def arguments_value(given: Any) -> Any:
-    """Arguments arrive as a string of JSON that a model wrote: an object if it is one, else the
-    string as it is."""
+    """Parse a tool call's `arguments`, a JSON string that a model wrote.
+
+    Returns the decoded object, or `given` unchanged if it is not a string with a valid JSON object.
+    """
     decoded = decoded_object(given) if isinstance(given, str) else None
     return given if decoded is None else decoded
 
 
 def arguments_text(value: Any, style: str | None = None) -> str:
-    """A call's input as the string that OpenAI's formats want."""
+    """Serialize a tool call's input as the `arguments` string of OpenAI's formats.
+
+    A string is returned unchanged. The JSON is compact unless `style` contains "spaced".
+    """
     if isinstance(value, str):
         return value
     if style and "spaced" in style:
@@ -186,12 +198,18 @@ def arguments_text(value: Any, style: str | None = None) -> str:
 _spaced = json.JSONEncoder(ensure_ascii=False).encode
 
 
-# History: the same message again.
+# Rebuilding a message as the client sent it.
 
 
 def detect_style(message: dict[str, Any]) -> str | None:
-    """Words: `list` if a single text is in one, `spaced` if arguments have blanks, as Python writes
-    them. Then the members with reasoning, unless that is `reasoning_content` alone."""
+    """Describe how a message was written, so that `build_message` can reproduce it.
+
+    Returns None for the usual form, or else some of these words, separated by spaces:
+
+    - `list`: the content is a list with a single part.
+    - `spaced`: tool arguments contain spaces after colons, as `json.dumps` writes them.
+    - The names of the fields that contain reasoning, unless that is only `reasoning_content`.
+    """
     content = message.get("content")
     is_list = isinstance(content, list) and len(content) == 1 and message.get("role") != "tool"
     calls = message.get("tool_calls") or ()
@@ -209,11 +227,16 @@ def detect_style(message: dict[str, Any]) -> str | None:
 
 
 def arguments_style(arguments: Any) -> str | None:
+    """Return "spaced" if a tool call's JSON arguments have a space after a key, or else None."""
     return "spaced" if isinstance(arguments, str) and '": ' in arguments else None
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The message that such parts usually came from."""
+    """Convert stored parts back into a chat message, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     role, parts = message["role"], message["parts"]
     if role == "tool" and len(parts) == 1 and parts[0]["type"] == "tool_result":
         part = parts[0]
@@ -261,11 +284,11 @@ def _rebuild_call(part: Part, style: str | None) -> dict[str, Any]:
 _CALL_FIELDS = frozenset({"type", "tool_call_id", "name", "input", "custom"})
 
 
-# Windows: what the provider takes.
+# Writing a request that the provider accepts.
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"messages": […]}`, for `chat.completions.create`."""
+    """Write the turns as `{"messages": […]}`, for `chat.completions.create`."""
     messages: list[dict[str, Any]] = []
     for turn in grouped.turns:
         if turn.speaker == ASSISTANT:
@@ -278,7 +301,8 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 
 
 def _user_or_system_message(turn: Turn, rules: Rules, omitted: Omissions) -> dict[str, Any] | None:
-    """A user's or a system message, None if nothing of it can be sent."""
+    """Write a user or system message. Returns None for a system message with no part that can be
+    sent; a user message contains a placeholder text in that case."""
     role, pieces = turn.speaker, turn.pieces
     if role == SYSTEM and turn.message["role"] == "developer":
         if rules.openai_features:
@@ -298,8 +322,11 @@ def _user_or_system_message(turn: Turn, rules: Rules, omitted: Omissions) -> dic
 
 
 def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> bool:
-    """Whether the pieces came as a list of content, and go back so. Some chat templates print
-    nothing of a list of plain texts."""
+    """Whether the client sent this message's `content` as a list, and it is sent as a list again.
+
+    A list of plain text becomes a string for models with a chat template, because some templates
+    print nothing for such a list. That change is reported in `omitted`.
+    """
     content = (sole_original(pieces) or {}).get("content")
     if not isinstance(content, list):
         return False
@@ -310,7 +337,8 @@ def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> 
 
 
 def _extra_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """The members of the pieces' originals beside role, content, reasoning and calls."""
+    """Return the client's message fields other than the role, content, reasoning and tool calls,
+    such as `name`. Fields that the request does not accept are dropped and reported."""
     fields: dict[str, Any] = {}
     for piece in pieces:
         if piece.by_other_model and (name := unknown_fields(piece.message).get("name")):
@@ -338,7 +366,8 @@ _WRITTEN = frozenset(
     {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
 )
 _RESPONSE_ONLY = ("annotations", "executed_tools", "refusal", "audio", "function_call")
-"""Members that requests refuse, or soon refuse. The last three are sent as text and as a call."""
+"""Fields of a response that requests reject, or will soon reject. `refusal` and `audio` are sent as
+text instead, and `function_call` as a tool call."""
 
 
 def _has_value(value: Any) -> bool:
@@ -370,14 +399,15 @@ def _original_part(part: Part) -> Part:
 
 
 def _media_part(piece: Piece) -> Part | None:
-    """Media in a user's message, None where OpenAI takes none such."""
+    """Write media as a part of a user message. Returns None if OpenAI does not accept the media."""
     part, media = piece.part, piece.media
     if media is None:
         return None
     if part["type"] in _CONTENT_TYPES and isinstance(part.get(part["type"]), dict):
         return {"type": part["type"], part["type"]: part[part["type"]]}
     if media.kind == "image" and media.data_url:
-        detail = _DETAILS.get(read_claims(part, 0).detail, {})  # The image was counted with it.
+        # The detail level must be kept, because the image's tokens were counted with it.
+        detail = _DETAILS.get(read_claims(part, 0).detail, {})
         return {"type": "image_url", "image_url": {"url": media.data_url, **detail}}
     if media.kind == "audio" and media.data:
         form = "mp3" if media.mime in ("audio/mpeg", "audio/mp3") else "wav"
@@ -390,7 +420,8 @@ def _media_part(piece: Piece) -> Part | None:
 
 
 def _assistant_turn(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[str, Any]]:
-    """The model's messages, the results of its calls, and what results cannot hold."""
+    """Write an assistant turn: its messages, the tool results, and then a user message with any
+    media from the results, because tool messages can contain only text."""
     messages = []
     for pieces in _by_message(turn.pieces):
         if message := _assistant_message(pieces, rules, omitted):
@@ -399,8 +430,11 @@ def _assistant_turn(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[s
 
 
 def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
-    """The pieces of each message to write. Messages that came apart stay apart, up to the first
-    with a call: results follow one message."""
+    """Group the pieces of an assistant turn into the messages that will be sent.
+
+    Text messages that the client sent separately stay separate. Everything from the first message
+    with a tool call onward is merged, because tool results must directly follow that message.
+    """
     if len(pieces) < 2:
         return [pieces] if pieces else []
     groups: list[list[Piece]] = []
@@ -419,7 +453,7 @@ def _by_message(pieces: list[Piece]) -> list[list[Piece]]:
 def _assistant_message(
     pieces: list[Piece], rules: Rules, omitted: Omissions
 ) -> dict[str, Any] | None:
-    """One message of the model, None if nothing of it can be sent."""
+    """Write one assistant message. Returns None if it has no text or tool call that can be sent."""
     omitted.add_joined(pieces)
     is_list = _stays_a_list(pieces, rules, omitted)
     envelope = unpacked([body for piece in pieces if (body := envelope_of(piece))])
@@ -503,7 +537,8 @@ def _empty_content(original: dict[str, Any] | None) -> dict[str, Any]:
 
 
 def foreign_fields(answer: dict[str, Any]) -> dict[str, Any]:
-    """The members of a model's message that requests take, and that no Responses item has."""
+    """Return the fields of an assistant's chat message that must be sent back to the model, but
+    have no equivalent in the Responses API, such as `reasoning_details`."""
     known = (*_WRITTEN - {"reasoning_details"}, *_RESPONSE_ONLY, "images")
     return {name: value for name, value in request_fields(answer, *known).items() if value}
 
@@ -516,8 +551,11 @@ def _may_be_mistral(rules: Rules) -> bool:
 def _reasoning_fields(
     pieces: list[Piece], reasoning: list[Piece], rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
-    """The reasoning of a message: under the names that it came with if the model is its writer,
-    else as the model takes that of others."""
+    """Return the fields that carry an assistant message's reasoning.
+
+    The client's fields are kept if this model may have written them and can read them. Otherwise
+    the reasoning is sent as plain text in the field that the model reads, or dropped.
+    """
     original = sole_original(pieces) or {}
     given = {}
     for name in _REASONING_FIELDS:
@@ -585,7 +623,8 @@ def _plain_reasoning_field(
 
 
 def _repaired_details(details: Any, piece: Piece, omitted: Omissions) -> Any:
-    """OpenRouter's `reasoning_details` as it sent them, also if a stream helper joined them."""
+    """Return OpenRouter's `reasoning_details` with the `id` and `format` values repaired, if a
+    stream helper has concatenated them once for each chunk."""
     if not isinstance(details, list):
         return details
     repaired = [
@@ -603,9 +642,8 @@ def _repaired_details(details: Any, piece: Piece, omitted: Omissions) -> Any:
 
 def _repaired_field(name: str, value: Any) -> Any:
     is_name = name in ("id", "format") and isinstance(value, str)
-    return (
-        _without_repeats(value) if is_name and len(_without_repeats(value)) > 2 else value
-    )  # The id `11` is no `1`.
+    # A short value may repeat by chance: the id `11` must not become `1`.
+    return _without_repeats(value) if is_name and len(_without_repeats(value)) > 2 else value
 
 
 def _request_call(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, Any]:
@@ -615,7 +653,8 @@ def _request_call(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, An
         and (rules.openai_features or not is_custom)
         and (entry := _original_call(call))
     ):
-        # It is from the stream. Some other providers also have it in their requests.
+        # `index` is left over from streaming. Its removal is reported only for other providers,
+        # because some of them also accept it in requests.
         if entry.pop("index", None) is not None and not rules.openai_features:
             omitted.add_message(call.message, "field_dropped", "the index of calls left out")
         function = entry.get("function")
@@ -638,7 +677,10 @@ def _request_call(call: Piece, rules: Rules, omitted: Omissions) -> dict[str, An
 def _signature_field(
     call: Piece, is_first: bool, rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
-    """Gemini's signature for a call that does not have it in a place of this format."""
+    """Return the `extra_content` field that carries Gemini's thought signature for a tool call.
+
+    Returns {} if no signature is needed, or if the client's message may already contain one.
+    """
     original = call.original or {}
     if original and (original.get("reasoning_details") or call.part.keys() - _CALL_FIELDS):
         return {}
@@ -656,7 +698,10 @@ def _signature_field(
 
 
 def _original_call(call: Piece) -> dict[str, Any] | None:
-    """A call as it came, with the id and name that it has now. None for a `function_call`."""
+    """Return a tool call's `tool_calls` entry as the client sent it, with its current id and name.
+
+    Returns None if the call was in the legacy `function_call` field.
+    """
     before = call.message["parts"][: call.position]
     index = [part["type"] for part in before].count("tool_call")
     calls = object_or_empty(call.original).get("tool_calls") or ()

@@ -1,8 +1,10 @@
-"""The items of OpenAI's Responses API.
+"""Parses and writes the items of OpenAI's Responses API.
 
-Shapes: types of openai 3.72.0 (`types/responses/response_input_item_param.py`). An item is a
-message of its own in the store. Items that call a tool, and their outputs, become calls and results
-whatever the tool is; the others are kept as they are.
+Each item is stored as a separate message. Items that call a tool become tool calls, and their
+outputs become tool results, whatever the tool is. Items that are neither messages nor calls nor
+outputs, such as reasoning, are stored unchanged.
+
+Source: the types of openai 3.72.0 (`types/responses/response_input_item_param.py`).
 """
 
 from itertools import groupby, pairwise
@@ -48,11 +50,11 @@ from context_windows.messages.shapes import (
 )
 
 REALTIME_ITEM = "realtime.item"
-"""The `object` of the Realtime API's items, which have the same shape."""
+"""The value of `object` in the Realtime API's items, which otherwise look like Responses items."""
 
 AGENT_MESSAGE = "agent_message"
-"""Codex's item for what one agent tells another. `author` and `recipient` are paths, such as
-`/root/tests` (`ResponseItem` in codex-rs/protocol)."""
+"""The type of Codex's item for a message from one agent to another. The item's `author` and
+`recipient` are paths, such as `/root/tests` (`ResponseItem` in codex-rs/protocol)."""
 TOOL_SEARCH_CALL = "tool_search_call"
 
 _BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}
@@ -61,7 +63,7 @@ _CALL_IDS = {
     "mcp_approval_request": "id",
     "mcp_approval_response": "approval_request_id",
 }
-"""Where the id of a call stands if not in `call_id`."""
+"""The field that contains the tool call's id, for the item types that do not use `call_id`."""
 _INPUT_MEDIA = ("input_image", "input_file")
 _APP_CALLS = ("function_call", "custom_tool_call")
 _BOOKKEEPING_FIELDS = frozenset(
@@ -70,12 +72,14 @@ _BOOKKEEPING_FIELDS = frozenset(
 
 
 def parse_message(item: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of an item."""
+    """Convert a Responses item into a role and the parts that are stored. Raises `FormatError` if
+    the item is invalid."""
     kind = require_text(item.get("type") or "message", "type")
     if kind == "message":
         return require_text(item.get("role"), "role"), _content_parts(item.get("content"))
     if kind == AGENT_MESSAGE:
-        # An agent gets its task from above. A report is no request, and must not displace one.
+        # A message from a parent agent is a task, so it counts as a user message. Any other is a
+        # report, which must not displace the task as the latest user message.
         is_task = string_or_empty(item.get("recipient")).startswith(f"{item.get('author')}/")
         return USER if is_task else "tool", _content_parts(item.get("content"))
     if is_unasked_output(item):
@@ -87,7 +91,8 @@ def parse_message(item: dict[str, Any]) -> ParsedMessage:
 
 
 def is_unasked_output(item: dict[str, Any]) -> bool:
-    """Whether the item is the output of a tool that the app has run without a call."""
+    """Whether the item is a tool output without a `call_id`: the app ran the tool although the
+    model did not call it."""
     is_output = item.get("type") == "function_call_output" and "call_id" not in item
     return is_output and isinstance(item.get("output"), str | list)
 
@@ -95,7 +100,7 @@ def is_unasked_output(item: dict[str, Any]) -> bool:
 def _parse_tool_item(item: dict[str, Any], kind: str) -> ParsedMessage | None:
     """Return the role and the parts of a tool call or a tool output, or None for any other item."""
     id_field = _CALL_IDS.get(kind, "call_id")
-    # Tools that OpenAI runs itself have no id of a call.
+    # Tools that OpenAI runs itself have no call id.
     has_id = bool(item.get(id_field)) or (id_field in item and kind.startswith(_APP_CALLS))
     has_id = has_id and item.get("execution") != "server"
     if kind == PROGRAM and has_id:
@@ -153,7 +158,15 @@ def _result(item: dict[str, Any], kind: str, id_field: str) -> Part:
 
 
 def detect_style(item: dict[str, Any]) -> str | None:
-    """Whether content is a list, how arguments are written, or that the item is kept whole."""
+    """Describe how an item was written, so that `build_message` can reproduce it.
+
+    Returns None for the usual form, or else one of these words:
+
+    - `output`, `outputs`: a tool output without a call, as a string or as a list.
+    - `item`: an item that has a role but is not a message, and is stored unchanged.
+    - `list`: the content is a list.
+    - `spaced`: tool arguments contain spaces after colons, as `json.dumps` writes them.
+    """
     if is_unasked_output(item):
         return "output" if isinstance(item["output"], str) else "outputs"
     if (
@@ -168,7 +181,11 @@ def detect_style(item: dict[str, Any]) -> str | None:
 
 
 def build_message(message: Message, style: str | None) -> dict[str, Any]:
-    """The item that such parts usually came from."""
+    """Convert stored parts back into a Responses item, as the reverse of `parse_message`.
+
+    The result is the usual form for these parts. `formats.originals` records how the client's
+    message differed from it.
+    """
     role, parts = message["role"], message["parts"]
     first = parts[0] if len(parts) == 1 else {"type": ""}
     if style in ("output", "outputs"):
@@ -208,14 +225,15 @@ def _call_item(part: Part, call_id: str, value: Any, style: str | None = None) -
 
 def _result_item(part: Part, call_id: str, value: Any) -> dict[str, Any]:
     kind = part.get("item") or "function_call_output"
-    # An output that is an object has a type, and the members of an item without `output` have none.
+    # An object with a `type` is the item's `output`. An object without a `type` contains the
+    # fields of an item that has no `output`.
     has_fields = isinstance(value, dict) and "type" not in value
     payload = value if has_fields else {"output": value}
     return {"type": kind, _CALL_IDS.get(kind, "call_id"): call_id, **payload}
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
-    """`{"input": […]}`, for `responses.create`."""
+    """Write the turns as `{"input": […]}`, for `responses.create`."""
     items: list[dict[str, Any]] = []
     assistant = _AssistantWriter(grouped, omitted)
     for turn in grouped.turns:
@@ -229,14 +247,18 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 
 
 class _Before(NamedTuple):
-    """What stands before a seam. `Boundary.names` has the ids of its reasoning and programs."""
+    """The state that this dialect saves about the finalized messages of a request, in order to
+    write the later ones. The ids of their reasoning items and programs are in `Boundary.names`."""
 
     newest_seq: int = 0
-    """Of the results and others' messages of which something is sent."""
+    """The highest sequence number among the tool results and non-assistant messages sent so far."""
     last_response_seq: int = 0
-    """Of the model's message that stands last."""
+    """The sequence number of the last assistant message so far."""
     has_reasoning: bool = False
+    """Whether the most recent reasoning item of the current response was sent."""
     lost_reasoning: bool = False
+    """Whether the most recent reasoning item of the current response was, or may have been,
+    dropped."""
 
 
 def _user_or_system_items(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
@@ -263,7 +285,8 @@ def _input_blocks(pieces: list[Piece], omitted: Omissions) -> list[Part]:
 
 
 def _original_block(piece: Piece, omitted: Omissions) -> Part | None:
-    """The block of a message's content as it came, None if the piece has none."""
+    """Return the piece's content block as the client sent it. Returns None if the piece was
+    changed, or was not in a `content` list of this format."""
     if not omitted.is_as_it_came(piece):
         return None
     blocks = object_or_empty(piece.original).get("content")
@@ -299,11 +322,11 @@ def _input_block(piece: Piece, omitted: Omissions) -> Part | None:
 
 
 class _AssistantWriter:
-    """Writes the items of a model's turns.
+    """Writes the items of assistant turns, and tracks which reasoning items were sent.
 
-    A reasoning item is refused without the item that followed it, and an item that names itself by
-    `id` without the reasoning before it. So an id is left out if reasoning may be missing before
-    it.
+    OpenAI rejects a reasoning item without the item that followed it. It also rejects an item with
+    an `id` if the reasoning before that item is missing. So an item's `id` is removed whenever its
+    reasoning may be missing.
     """
 
     def __init__(self, grouped: GroupedTurns, omitted: Omissions) -> None:
@@ -325,25 +348,31 @@ class _AssistantWriter:
             for previous, seq in pairwise(assistant_seqs)
             if seq and previous not in (seq - 1, seq) and seq - 1 not in other_seqs
         }
-        """Seqs of the model's messages whose predecessor is missing, or stands elsewhere: a late
-        result takes its call and that call's reasoning away from the other calls."""
+        """The sequence numbers of assistant messages whose preceding message was dropped or moved.
+        A late tool result moves its call, and that call's reasoning, away from the other calls."""
         self._earlier_ids = grouped.boundary.names
         self._ids: set[str] = set()
 
     def move(self, boundary: Boundary) -> None:
+        """Save this writer's state in `boundary`, so that later turns can be written separately."""
         boundary.names = self._earlier_ids.plus(self._ids)
         boundary.of_dialect = _Before(*self._ends, self._has_reasoning, self._lost_reasoning)
 
     def _is_sent(self, name: object) -> bool:
-        """Whether reasoning with this id, or a program with this call id, is in the request."""
+        """Whether the request already contains a reasoning item with this id, or a program
+        (model-written code that OpenAI runs) with this call id."""
         return str(name) in self._ids or self._earlier_ids.count(str(name)) > 0
 
     def end_response(self) -> None:
-        """What follows has no reasoning so far. A response may be several turns: a text and calls
-        are items of their own."""
+        """Reset the reasoning state, because the next assistant item belongs to a new response.
+
+        The state is not reset after every turn, because one response can span several turns: its
+        text and its tool calls are separate items.
+        """
         self._has_reasoning = self._lost_reasoning = False
 
     def write_items(self, turn: Turn) -> list[dict[str, Any]]:
+        """Write the items of an assistant turn, followed by the outputs of its tool calls."""
         if not turn.pieces:
             return [
                 _output(result, call, False, self._omitted)
@@ -382,7 +411,8 @@ class _AssistantWriter:
         return items
 
     def _item(self, piece: Piece, outputs: dict[int, dict[str, Any]]) -> dict[str, Any] | None:
-        """The item of a piece that is no text. Adds those of its results to `outputs`."""
+        """Write the item for a piece that is not text, or return None if the piece is dropped. The
+        items for a tool call's results are added to `outputs`, keyed by `id(result)`."""
         if piece.kind == CALL and not self._is_resendable_mcp_call(piece):
             is_native = not self._lost_reasoning and _is_native(piece)
             for result in piece.results:
@@ -401,12 +431,13 @@ class _AssistantWriter:
             return [item for piece in pieces if (item := self._item(piece, {}))]
         item = self._with_id(pieces[0], _request_item(original))
         is_list = isinstance(original["content"], list)
-        had_id = original.get("id") or "shortened" in pieces[0].message  # A cut removes it.
+        # Truncating a message removes its id.
+        had_id = original.get("id") or "shortened" in pieces[0].message
         if is_list and ("id" in item or not had_id):
             blocks = [_original_block(piece, self._omitted) for piece in pieces]
             if None not in blocks:
                 return [{**item, "content": blocks}]
-        # A message without its id may only have a string as its content.
+        # A message that has lost its id is accepted only with a string as its content.
         if is_list:
             self._omitted.add_message(
                 pieces[0].message, "converted", "a list of text sent as a string"
@@ -440,7 +471,7 @@ class _AssistantWriter:
         return item | given | {"call_id": call.call_id, "name": call.name}
 
     def _with_id(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
-        """The item, without its id if the reasoning that led to it is not sent."""
+        """Return the item, without its `id` if the reasoning that led to it may be missing."""
         if "id" in item and (
             self._lost_reasoning or (piece.by_other_model and not self._has_reasoning)
         ):
@@ -451,7 +482,8 @@ class _AssistantWriter:
         return item
 
     def _with_caller(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
-        """A call or an output. It is the model's own if the program that made it is not sent."""
+        """Return a tool call or output, without its `caller` and `id` if the program that made the
+        call is not in the request. The call then appears to come directly from the model."""
         caller = object_or_empty(item.get("caller"))
         if caller.get("type") != PROGRAM or self._is_sent(caller.get("caller_id")):
             return item
@@ -461,9 +493,9 @@ class _AssistantWriter:
         return {name: value for name, value in item.items() if name not in ("caller", "id")}
 
     def _reasoning(self, piece: Piece) -> dict[str, Any] | str:
-        """The item of reasoning, or why there is none."""
+        """Write a reasoning item. Returns the reason as a string if the item cannot be sent."""
         item = reasoning_item(piece)
-        # Without its content it is a reference to what OpenAI has stored.
+        # A reasoning item without content refers to reasoning that OpenAI has stored.
         is_readable = not piece.is_refused and (item is not None or not piece.by_other_model)
         if "shortened" in piece.message and item is None:
             self._has_reasoning, self._lost_reasoning = False, True
@@ -475,17 +507,20 @@ class _AssistantWriter:
             return "reasoning that only OpenAI has: ask for reasoning.encrypted_content"
         item_id = str(item.get("id"))
         if piece.original is None and self._is_sent(item_id):
-            return "reasoning that is there already"  # the AI SDK splits it into its summaries
+            # The AI SDK splits a reasoning item into one part per summary, all with the same id.
+            return "reasoning that is there already"
         self._ids.add(item_id)
         return item
 
     def _is_resendable_mcp_call(self, call: Piece) -> bool:
-        """Whether a call has its result in its own item, which can go back."""
+        """Whether the call is an `mcp_call` item that can be sent back unchanged. Such an item
+        contains both the call and its result."""
         has_original = call.original is not None
         return has_original and call.part["type"] == "mcp_call" and not self._lost_reasoning
 
     def _opaque_item(self, piece: Piece) -> dict[str, Any] | str:
-        """An item that only OpenAI knows, or why it cannot go back."""
+        """Return an item that only OpenAI understands, such as a web search, as the client sent it.
+        Returns the reason as a string if the item cannot be sent."""
         if piece.original is None or piece.kind == MEDIA:
             return f"a model's items of OpenAI's cannot hold {piece.part['type']}"
         kind, call_id = piece.part["type"], piece.part.get("call_id")
@@ -500,10 +535,13 @@ class _AssistantWriter:
 
 
 def reasoning_item(piece: Piece) -> dict[str, Any] | None:
-    """Reasoning that OpenAI can read again, None if it only has the id of it."""
+    """Write reasoning as a self-contained Responses item, with encrypted or plain content.
+
+    Returns None if there is no such content, for example if only the item's id is known.
+    """
     part, signature = piece.part, piece.signature
     if signature is None or signature.provider != "openai" or not signature.value:
-        # Open models give their reasoning in the clear, and OpenAI never does.
+        # Open-weight models return reasoning as plain text in `content`. OpenAI's never do.
         if not part.get("content") or "summary" not in part:
             return None
         return {name: part[name] for name in ("type", "id", "summary", "content") if name in part}
@@ -519,8 +557,11 @@ def reasoning_item(piece: Piece) -> dict[str, Any] | None:
 
 
 def _is_native(call: Piece) -> bool:
-    """Whether a call of one of OpenAI's own tools can go back as such: its outputs have shapes that
-    a marker or a placeholder does not have."""
+    """Whether a call of one of OpenAI's built-in tools can be sent with its original item type.
+
+    The outputs of these tools have fixed shapes. If a result was replaced by placeholder text, the
+    call must be sent as a function call instead.
+    """
     if not call.part.get("item") or not isinstance(call.value, dict):
         return False
     return all(
@@ -534,12 +575,12 @@ def _native_call(call: Piece) -> dict[str, Any]:
 
 
 _NULLABLE = {"caption", "code", "keys", "outputs", "param", "result", "thumbnail_url", "call_id"}
-"""Members that a request must have, be it as null."""
+"""Fields that a request requires even when their value is null."""
 _NOT_SENT = ("metadata", "created_by", "parsed_arguments", "object")
 
 
 def _request_item(item: dict[str, Any]) -> dict[str, Any]:
-    """An item as a request takes it."""
+    """Return a copy of an item without the fields, nulls and ids that a request does not accept."""
     cleaned = without_nulls({name: item[name] for name in item if name not in _NOT_SENT}, _NULLABLE)
     if _has_id_of_app(cleaned) or item.get("object") == REALTIME_ITEM:
         cleaned.pop("id", None)
@@ -547,11 +588,11 @@ def _request_item(item: dict[str, Any]) -> dict[str, Any]:
 
 
 def _has_id_of_app(item: dict[str, Any]) -> bool:
-    """Whether the item's id is for the store. OpenAI refuses ids that it has not made."""
+    """Whether the item's `id` was assigned by the app. OpenAI rejects ids that it did not issue."""
     item_id = item.get("id")
     if not isinstance(item_id, str):
         return False
-    if item_id.startswith("__fake_id__"):  # The Agents SDK has it for answers of other APIs.
+    if item_id.startswith("__fake_id__"):  # The Agents SDK's id for responses of other APIs.
         return item.get("type") != "reasoning"
     kind = item.get("type")
     is_from_app = kind in (None, "function_call_output", "custom_tool_call_output") or (
@@ -570,7 +611,7 @@ def _output(result: Piece, call: Piece, is_native: bool, omitted: Omissions) -> 
     given = _request_item(original) if original.get("type") == kind else {}
     is_intact = isinstance(given.get("output"), (str, list)) and omitted.is_as_it_came(result)
     if is_intact and not has_foreign_media(result, lambda item: item.get("type") in _INPUT_MEDIA):
-        if isinstance(given["output"], list):  # A note may stand in place of a file.
+        if isinstance(given["output"], list):  # A text note may have replaced a file.
             given["output"] = [
                 _block(each, USER)
                 if isinstance(each, dict) and each.keys() >= {"type", "text"}
