@@ -104,24 +104,16 @@ class Omissions:
     def add_lost_fields(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
         """Report the members that a message loses because it is not written from its original."""
         lost = unknown_fields(message)
-        if "name" in lost and (
-            all(piece.kind == RESULT for piece in pieces)
-            or (format == "openai" and any(piece.by_other_model for piece in pieces))
-        ):
-            del lost["name"]  # The call has it, or the dialect keeps it.
+        if "name" in lost and _keeps_name(pieces, format):
+            del lost["name"]
         for piece in pieces:
             if len(piece.part) > 2 and piece.kind in (TEXT, CALL, RESULT, MEDIA):
                 if piece.signature and format in (
                     _UNSIGNED_CALLS if piece.kind == CALL else _UNSIGNED_TEXTS
                 ):
                     self.add_message(message, "field_dropped", SIGNATURE_LOST, piece.position)
-                if _NEVER_LOST.issuperset(piece.part):
-                    continue
-                places = (*OPTIONS, "extra_content") if piece.signature else ()
-                kept = ("name", *_KEPT.get(format, ()), *places)
-                for name, value in piece.part.items():
-                    if value and name not in TRANSLATED and name not in kept:
-                        lost[name] = None
+                if not _NEVER_LOST.issuperset(piece.part):
+                    lost.update(dict.fromkeys(_lost_part_fields(piece, format)))
         if lost:
             names = ", ".join(lost)[:NAMES_CHARS_MAX]
             self.add_message(message, "field_dropped", f"fields left out: {names}")
@@ -147,6 +139,26 @@ class Omissions:
 
     def entries(self) -> Collection[Entry]:
         return self._entries.keys()
+
+
+def _keeps_name(pieces: Sequence[Piece], format: str) -> bool:
+    """Whether a message's `name` field reaches the model although the message is converted."""
+    if all(piece.kind == RESULT for piece in pieces):
+        return True  # The name is the tool's, and the tool call contains it too.
+    # The OpenAI dialect copies the name from the messages of other models.
+    return format == "openai" and any(piece.by_other_model for piece in pieces)
+
+
+def _lost_part_fields(piece: Piece, format: str) -> list[str]:
+    """The names of the part's non-empty fields that a conversion to `format` drops."""
+    # These fields carry the signature, whose loss is reported separately.
+    signature_fields = (*OPTIONS, "extra_content") if piece.signature else ()
+    kept = ("name", *_KEPT.get(format, ()), *signature_fields)
+    return [
+        name
+        for name, value in piece.part.items()
+        if value and name not in TRANSLATED and name not in kept
+    ]
 
 
 _KEPT = {

@@ -7,7 +7,7 @@ Invariant: a difference never brings back what compaction has taken from the par
 for the other parts.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from typing import Any
 from zlib import crc32
 
@@ -22,14 +22,14 @@ _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 
 def build_source(
-    format: str, style: str | None, original: dict[str, Any], made: dict[str, Any]
+    format: str, style: str | None, original: dict[str, Any], rebuilt: dict[str, Any]
 ) -> dict[str, Any]:
     """What `rebuild_original` needs to give the original, where the parts alone give `made`."""
     source: dict[str, Any] = {"format": format}
     if style is not None:
         source["style"] = style
-    if made != original:
-        source.update(_difference(made, original))
+    if rebuilt != original:
+        source.update(_difference(rebuilt, original))
     return source
 
 
@@ -37,8 +37,9 @@ def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
     """The message as it came, from its parts and its source. If compaction has changed parts, the
     message has these changes."""
     source = message["source"]
-    made = rebuild(message, source.get("style"))
-    return made if len(source) == 1 + ("style" in source) else _changed(made, source)
+    rebuilt = rebuild(message, source.get("style"))
+    has_difference = len(source) != (2 if "style" in source else 1)
+    return _apply_difference(rebuilt, source) if has_difference else rebuilt
 
 
 def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
@@ -72,7 +73,7 @@ def with_source_metadata(
     return difference
 
 
-def _difference(made: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
+def _difference(rebuilt: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
     """What `_changed` needs to make the one into the other: `fields` to set, `absent` ones to take
     away, checksums of what `was` in their place, and the differences `inside` members that are
     objects and of `each` object in a list."""
@@ -80,61 +81,73 @@ def _difference(made: dict[str, Any], original: dict[str, Any]) -> dict[str, Any
     inside: dict[str, Any] = {}
     each: dict[str, Any] = {}
     for name, value in original.items():
-        mine = made.get(name)
-        if name in made and mine == value:
+        rebuilt_value = rebuilt.get(name)
+        if name in rebuilt and rebuilt_value == value:
             continue
-        if isinstance(value, dict) and isinstance(mine, dict):
-            inside[name] = _difference(mine, value)
-        elif _are_objects(value) and _are_objects(mine) and len(made[name]) == len(value):
-            each[name] = [_element(a, b) for a, b in zip(made[name], value, strict=True)]
+        if isinstance(value, dict) and isinstance(rebuilt_value, dict):
+            inside[name] = _difference(rebuilt_value, value)
+        elif _are_parallel_lists(value, rebuilt_value):
+            each[name] = [
+                _element_difference(a, b) for a, b in zip(rebuilt[name], value, strict=True)
+            ]
         else:
             fields[name] = value
-    absent = [name for name in made if name not in original]
-    was = {name: checksum(made[name]) for name in (*fields, *absent) if made.get(name)}
+    absent = [name for name in rebuilt if name not in original]
+    was = {name: checksum(rebuilt[name]) for name in (*fields, *absent) if rebuilt.get(name)}
     found = {"members": fields, "absent": absent, "was": was, "inside": inside, "each": each}
     return {name: value for name, value in found.items() if value}
 
 
-def _changed(made: dict[str, Any], difference: dict[str, Any]) -> dict[str, Any]:
+def _apply_difference(rebuilt: dict[str, Any], difference: dict[str, Any]) -> dict[str, Any]:
     if not difference:
-        return made
+        return rebuilt
     absent, fields = difference.get("absent", ()), difference.get("members", {})
-    was = difference.get("was")
-    if was and (edited := [name for name in was if checksum(made.get(name)) != was[name]]):
-        # A new member may be an absent one under another name.
-        is_renamed = any(name in absent for name in edited)
-        fields = {} if is_renamed else {n: fields[n] for n in fields if n not in edited}
-        absent = () if is_renamed else absent
-    changed = dict(made)
+    if difference.get("was"):
+        absent, fields = _applicable_changes(rebuilt, difference)
+    changed = dict(rebuilt)
     for name in absent:
         changed.pop(name, None)
     changed.update(fields)
     if "inside" in difference:
         for name, inner in difference["inside"].items():
-            if isinstance(made.get(name), dict):
-                changed[name] = _changed(made[name], inner)
+            if isinstance(rebuilt.get(name), dict):
+                changed[name] = _apply_difference(rebuilt[name], inner)
     if "each" in difference:
         for name, elements in difference["each"].items():
-            if _are_objects(made.get(name)):
-                changed[name] = _changed_list(made[name], elements)
+            if _are_objects(rebuilt.get(name)):
+                changed[name] = _apply_to_list(rebuilt[name], elements)
     return changed
 
 
-def _element(made: dict[str, Any], original: dict[str, Any]) -> list[Any]:
+def _applicable_changes(
+    rebuilt: dict[str, Any], difference: dict[str, Any]
+) -> tuple[Sequence[str], dict[str, Any]]:
+    """The fields to remove and the fields to set, except for changes that would undo compaction."""
+    absent, fields = difference.get("absent", ()), difference.get("members", {})
+    checksums = difference["was"]
+    edited = [name for name in checksums if checksum(rebuilt.get(name)) != checksums[name]]
+    if not edited:
+        return absent, fields
+    if any(name in absent for name in edited):
+        return (), {}  # Any field to set may hold the old value under another name.
+    return absent, {name: fields[name] for name in fields if name not in edited}
+
+
+def _element_difference(rebuilt: dict[str, Any], original: dict[str, Any]) -> list[Any]:
     """The key of an element of a list, a checksum of its members' names, and its difference."""
-    return [_key(made), checksum(sorted(made)), _difference(made, original)]
+    return [_key(rebuilt), checksum(sorted(rebuilt)), _difference(rebuilt, original)]
 
 
-def _changed_list(made: list[dict[str, Any]], elements: list[Any]) -> list[dict[str, Any]]:
-    if len(made) != len(elements):
+def _apply_to_list(rebuilt: list[dict[str, Any]], elements: list[Any]) -> list[dict[str, Any]]:
+    if len(rebuilt) != len(elements):
         by_key: dict[int, list[Any]] = {}
         for element in reversed(elements):
             by_key.setdefault(element[0], []).append(element)
-        elements = [(by_key.get(_key(one)) or [(0, 0, {})]).pop() for one in made]
+        elements = [(by_key.get(_key(item)) or [(0, 0, {})]).pop() for item in rebuilt]
     # An element with other members is of another kind, such as a note in place of a file.
     return [
-        _changed(one, inner) if inner and checksum(sorted(one)) == names else one
-        for one, (_, names, inner) in zip(made, elements, strict=True)
+        _apply_difference(item, inner) if inner and checksum(sorted(item)) == names else item
+        for item, (_, names, inner) in zip(rebuilt, elements, strict=True)
     ]
 
 
@@ -147,8 +160,13 @@ def _key(element: dict[str, Any]) -> int:
     return checksum(element)
 
 
+def _are_parallel_lists(first: Any, second: Any) -> bool:
+    """Whether both values are lists of objects, and have the same length."""
+    return _are_objects(first) and _are_objects(second) and len(first) == len(second)
+
+
 def _are_objects(value: Any) -> bool:
-    return isinstance(value, list) and all(isinstance(one, dict) for one in value)
+    return isinstance(value, list) and all(isinstance(item, dict) for item in value)
 
 
 def checksum(value: Any) -> int:

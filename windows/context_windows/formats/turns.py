@@ -120,8 +120,8 @@ def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
     if isinstance(found, str):
         return False
     given = result.value if isinstance(result.value, list) else ()
-    own = sum(isinstance(item, dict) and is_own(item) for item in given)
-    return own < sum(piece.kind == MEDIA for piece in found)
+    native_count = sum(1 for item in given if isinstance(item, dict) and is_own(item))
+    return native_count < sum(1 for piece in found if piece.kind == MEDIA)
 
 
 def message_fields(message: dict[str, Any]) -> dict[str, Any]:
@@ -366,16 +366,18 @@ def limit_breakpoints(
     message in each turn, and the marks stay in the history. A request keeps those of the system
     prompt, and then the newest.
     """
-    system = _fit([each for each in (*finalizing, *rest) if each.is_system], room.total).least
+    system = _keep_newest(
+        [each for each in (*finalizing, *rest) if each.is_system], room.total
+    ).least
     total = room.total - system
-    left = total - _fit([each for each in rest if not each.is_system], total).least
-    _, kept, most = _fit([each for each in finalizing if not each.is_system], left)
-    if not room.least <= left - kept <= room.most:
+    available = total - _keep_newest([each for each in rest if not each.is_system], total).least
+    _, kept, most = _keep_newest([each for each in finalizing if not each.is_system], available)
+    if not room.least <= available - kept <= room.most:
         raise ChangesWindow
     return Room(total, room.least + kept, min(most, room.most + kept))
 
 
-def _fit(blocks: Sequence[BreakpointBlock], total: int) -> Room:
+def _keep_newest(blocks: Sequence[BreakpointBlock], total: int) -> Room:
     """Keep the newest marks that fit. Returns the rooms that would keep the same."""
     kept, most = 0, CACHE_BREAKPOINTS_MAX
     for block in reversed(blocks):
@@ -404,7 +406,8 @@ def _is_system(message: Message) -> bool:
 
 
 def _count_breakpoints(part: Any) -> int:
-    return count_controls(part) + ("cachePoint" in part)
+    count = count_controls(part)
+    return count + 1 if "cachePoint" in part else count
 
 
 def count_controls(block: Any) -> int:
@@ -412,5 +415,5 @@ def count_controls(block: Any) -> int:
     if not isinstance(block, dict):
         return 0
     inner = block.get("content")
-    own = block.get("cache_control") is not None
-    return own + (sum(map(count_controls, inner)) if isinstance(inner, list) else 0)
+    nested = sum(map(count_controls, inner)) if isinstance(inner, list) else 0
+    return nested if block.get("cache_control") is None else nested + 1

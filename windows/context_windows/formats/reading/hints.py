@@ -27,6 +27,6 @@ def call_ids(message: dict[str, Any]) -> tuple[set[str], set[str]]:
     called += [block.get("id") for block in blocks if block.get("type") == "tool_use"]
     answered = [message.get("tool_call_id"), *(block.get("tool_use_id") for block in blocks)]
     (answered if "output" in message else called).append(message.get("call_id"))
-    return {*filter(None, map(string_or_empty, called))}, {
-        *filter(None, map(string_or_empty, answered))
-    }
+    ids_of_calls = {*filter(None, map(string_or_empty, called))}
+    ids_of_results = {*filter(None, map(string_or_empty, answered))}
+    return ids_of_calls, ids_of_results

@@ -2,7 +2,6 @@
 keeps of it, and which formats get it back as it came."""
 
 import re
-from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 
 from context_windows.formats.dialects import (
@@ -123,8 +122,8 @@ def _read(message: Any, format: str | None) -> Incoming:
     if given.get("type") == "reasoning" and _ID_OF_RESPONSE.fullmatch(message_id or ""):
         message_id = f"{message_id}:{checksum(given.get('encrypted_content') or parts):08x}"
     style = dialect.detect_style(message)
-    made = dialect.build_message({"role": role, "parts": parts}, style)
-    source = build_source(format, style, message, made)
+    rebuilt = dialect.build_message({"role": role, "parts": parts}, style)
+    source = build_source(format, style, message, rebuilt)
     return Incoming(role, parts, _metadata(given), message_id, source)
 
 
@@ -192,10 +191,10 @@ def has_source(message: Message) -> bool:
     source = message["source"]
     format = source.get("format")
     try:
-        (again,) = read(as_it_came(message), format)
+        (reread,) = read(as_it_came(message), format)
     except Exception:  # A client may have sent anything.
         return False
-    return bool(again.parts == message["parts"] and again.source == source)
+    return bool(reread.parts == message["parts"] and reread.source == source)
 
 
 def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
@@ -218,19 +217,27 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
         return {"role": message["role"], "content": message["parts"][0]["text"]}
     if source is None:
         return None
-    came_in = source["format"]
-    if came_in == format:
+    original_format = source["format"]
+    if original_format == format:
         return as_it_came(message)
-    if came_in not in WITH_CONTENT or format not in WITH_CONTENT:
+    if original_format not in WITH_CONTENT or format not in WITH_CONTENT:
         return None
+    if not _has_only_accepted_text(message, format, model):
+        return None
+    fields = request_fields(as_it_came(message))
+    return fields if _is_text_alone(fields, original_format, format) else None
+
+
+def _has_only_accepted_text(message: Message, format: str, model: ModelProfile) -> bool:
+    """Whether all parts are text, and have extra fields only if the model accepts
+    `cache_control`."""
     takes_breakpoints = (
         format == "anthropic" or not model.name or model.caching.accepts_cache_control
     )
     for part in message["parts"]:
         if part["type"] != "text" or (len(part) > 2 and not takes_breakpoints):
-            return None
-    said = request_fields(as_it_came(message))
-    return said if _is_text_alone(said, came_in, format) else None
+            return False
+    return True
 
 
 def shown_original(message: Message, format: str) -> dict[str, Any] | None:
@@ -242,11 +249,17 @@ def shown_original(message: Message, format: str) -> dict[str, Any] | None:
             named = {name: message[name] for name in ("id", "metadata") if message.get(name)}
             return {"role": message["role"], "content": message["parts"][0]["text"], **named}
         return ai_sdk.shown_message(message) if format == "ai-sdk" else None
-    came_in = source["format"]
-    if came_in != format and not (came_in in WITH_CONTENT and format in WITH_CONTENT):
+    original_format = source["format"]
+    if original_format != format and not (
+        original_format in WITH_CONTENT and format in WITH_CONTENT
+    ):
         return None
     original = as_it_came(message)
-    return original if came_in == format or _is_text_alone(original, came_in, format) else None
+    return (
+        original
+        if original_format == format or _is_text_alone(original, original_format, format)
+        else None
+    )
 
 
 def _is_text(message: Message) -> bool:
@@ -322,7 +335,7 @@ _CONTENT = {
 _OPENAI_FIELDS = frozenset(
     {"tool_calls", "tool_call_id", "name", "reasoning", "reasoning_content", "reasoning_details"}
 )
-_MARKED = frozenset({"cache_control", "citations"})
+_ANTHROPIC_TEXT_FIELDS = frozenset({"cache_control", "citations"})
 """What Anthropic's texts can have."""
 
 
@@ -335,18 +348,10 @@ def recognise(message: Any) -> str:
     kind = message.get("type")
     if isinstance(message.get("parts"), list):
         return _by_parts(message["parts"], isinstance(message.get("id"), str))
-    if isinstance(message.get("data"), dict) and isinstance(kind, str):
-        return "langchain"
     if "lc" in message and isinstance(message.get("kwargs"), dict):
         return "langchain"
-    if isinstance(kind, str) and (kind != "message" or "role" not in message):
-        is_langchains = kind in _LANGCHAIN_TYPES or kind.endswith("MessageChunk")
-        if is_langchains and "content" in message:
-            return "langchain"
-        if kind in _RESPONSES_ITEMS or kind.endswith(("_call", "_output", "_tools")):
-            return "openai-responses"
-        if kind.startswith("mcp_") or ("id" in message and "role" not in message):
-            return "openai-responses"
+    if isinstance(kind, str) and (format := _by_type(message, kind)):
+        return format
     if message.get("role", "") is None and "refusal" in message:
         return "openai"  # Its stream helper leaves the role null if no chunk had one.
     if not isinstance(message.get("role"), str):
@@ -359,7 +364,23 @@ def recognise(message: Any) -> str:
         return "openai-responses"
     if (kind == "message" or "phase" in message) and isinstance(message.get("content"), str):
         return "openai-responses"
-    return next(_by_content(message), "openai")
+    return _by_content(message)
+
+
+def _by_type(message: dict[str, Any], kind: str) -> str | None:
+    """The format that the message's `type` field, `kind`, identifies; None if it is ambiguous."""
+    if isinstance(message.get("data"), dict):
+        return "langchain"
+    if kind == "message" and "role" in message:
+        return None  # Both Anthropic and the Responses API use this type.
+    is_langchain_type = kind in _LANGCHAIN_TYPES or kind.endswith("MessageChunk")
+    if is_langchain_type and "content" in message:
+        return "langchain"
+    if kind in _RESPONSES_ITEMS or kind.endswith(("_call", "_output", "_tools")):
+        return "openai-responses"
+    if kind.startswith("mcp_") or ("id" in message and "role" not in message):
+        return "openai-responses"
+    return None
 
 
 def _by_parts(parts: list[Any], has_id: bool) -> str:
@@ -378,30 +399,39 @@ def _by_parts(parts: list[Any], has_id: bool) -> str:
     return "ai-sdk" if is_ui_message else "parts"
 
 
-def _by_content(message: dict[str, Any]) -> Iterator[str]:
+def _by_content(message: dict[str, Any]) -> str:
+    """The format of a message with a role, judged by its `content`. The default is "openai"."""
     content = message.get("content")
     if "providerOptions" in message:
-        yield "ai-sdk-model"
+        return "ai-sdk-model"
     if not _OPENAI_FIELDS.isdisjoint(message) or not isinstance(content, list):
-        return
+        return "openai"
     for part in content:
-        kind = part.get("type") if isinstance(part, dict) else None
-        if kind is None and isinstance(part, dict) and not _BEDROCK_FIELDS.isdisjoint(part):
-            yield "bedrock"
-        elif kind in SPEECH_TYPES and ("type" in message or "transcript" in part):
-            yield "openai-responses"  # a Realtime item
-        elif kind == "image":
-            yield "anthropic" if "source" in part else "ai-sdk-model"
-        elif kind == "thinking" and isinstance(part.get("thinking"), list):
-            yield "openai"  # Mistral's
-        elif kind == "file" and "file" not in part:
-            yield "ai-sdk-model"
-        elif isinstance(kind, str) and kind in _CONTENT:
-            yield _CONTENT[kind]
-        elif isinstance(kind, str) and kind.endswith("_tool_result"):
-            yield "anthropic"
+        if isinstance(part, dict) and (format := _by_content_part(part, message)):
+            return format
     if message.get("type") == "message" and "stop_reason" in message:
-        yield "anthropic"
+        return "anthropic"
     # Gateways take OpenAI's parts with `cache_control` too, so all other parts count first.
-    if any(isinstance(part, dict) and not _MARKED.isdisjoint(part) for part in content):
-        yield "anthropic"
+    if any(
+        isinstance(part, dict) and not _ANTHROPIC_TEXT_FIELDS.isdisjoint(part) for part in content
+    ):
+        return "anthropic"
+    return "openai"
+
+
+def _by_content_part(part: dict[str, Any], message: dict[str, Any]) -> str | None:
+    """The format that one element of `content` identifies; None if it is ambiguous."""
+    kind = part.get("type")
+    if kind is None and not _BEDROCK_FIELDS.isdisjoint(part):
+        return "bedrock"
+    if not isinstance(kind, str):
+        return None
+    if kind in SPEECH_TYPES and ("type" in message or "transcript" in part):
+        return "openai-responses"  # an item of the Realtime API
+    if kind == "image":
+        return "anthropic" if "source" in part else "ai-sdk-model"
+    if kind == "thinking" and isinstance(part.get("thinking"), list):
+        return "openai"  # Mistral's thinking is a list, and Anthropic's is a string.
+    if kind == "file" and "file" not in part:
+        return "ai-sdk-model"
+    return "anthropic" if kind.endswith("_tool_result") else _CONTENT.get(kind)

@@ -94,15 +94,15 @@ class Usage(NamedTuple):
 def read_usage(usage: Mapping[str, Any]) -> Usage:
     """The counts in the usage of any SDK. One that is missing or is no count is 0."""
     name = next((name for name in INPUT_FIELDS if usage.get(name) is not None), "")
-    read = sum(_count(usage, each) for each in (name, *INPUT_FIELDS.get(name, ())))
-    read += _count(usage, *_FURTHER_INPUT)
-    written = _count(usage, *_OUTPUT) + _count(usage, *_FURTHER_OUTPUT)
+    input_count = sum(_count(usage, each) for each in (name, *INPUT_FIELDS.get(name, ())))
+    input_count += _count(usage, *_FURTHER_INPUT)
+    output_count = _count(usage, *_OUTPUT) + _count(usage, *_FURTHER_OUTPUT)
     if name == "prompt_tokens":
         # With xAI, and with Gemini behind this API, only the total includes the reasoning.
-        written = max(written, _count(usage, "total_tokens") - read)
+        output_count = max(output_count, _count(usage, "total_tokens") - input_count)
     by_lifetime = sum(_count(usage, path) for path in _CACHE_WRITE_BY_LIFETIME)
     cached = _count(usage, *_CACHE_READ), _count(usage, *_CACHE_WRITE) or by_lifetime
-    found = [Usage(read, written, *cached, _count(usage, *_REASONING))]
+    found = [Usage(input_count, output_count, *cached, _count(usage, *_REASONING))]
     # Anthropic's counts leave out the steps in which the model summarized its input.
     steps = usage.get("iterations")
     for step in map(object_or_empty, steps if isinstance(steps, list) else ()):

@@ -67,7 +67,7 @@ class Load(NamedTuple):
     """Has a meaning for a single file only."""
 
     def plus(self, other: "Load", times: int = 1) -> "Load":
-        return Load(*(mine + times * its for mine, its in zip(self, other, strict=True)))
+        return Load(*(first + times * second for first, second in zip(self, other, strict=True)))
 
 
 _PROVIDERS: dict[str, Provider] = {
@@ -128,6 +128,25 @@ def unix_s(time: str | datetime) -> float:
     return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
 
 
+def _typed_by_extension(media: Media) -> Media:
+    """The file with the media type that its URL's extension implies, if that fits its kind."""
+    mime = _ENDINGS.get(media.url.partition("?")[0].rpartition(".")[2].lower(), "")
+    if mime and (media.kind == "file" or mime.startswith(media.kind)):
+        return media._replace(kind=mime.partition("/")[0], mime=mime)
+    return media
+
+
+def _storing_provider(piece: Piece, media: Media) -> Provider | None:
+    """The provider that stores an uploaded file; None for inline data and public URLs."""
+    uploaded_to = _PROVIDERS.get(source_format(piece.message)) if media.file_id else None
+    return next((by for url, by in _STORES.items() if media.url.startswith(url)), uploaded_to)
+
+
+def _is_pdf(media: Media) -> bool:
+    """Whether the file is a PDF. A document without a media type is assumed to be one."""
+    return media.kind == "file" and media.mime in (PDF, "")
+
+
 class MediaRules:
     """Decides about the files of one request."""
 
@@ -149,9 +168,9 @@ class MediaRules:
             limits = typical_profile(provider).media_limits
         limits = limits or MediaLimits()
         if self._format == "bedrock":
-            own = asdict(limits)
+            model_limits = asdict(limits)
             limits = MediaLimits(
-                **{name: min(own[name], most) for name, most in asdict(BEDROCK).items()}
+                **{name: min(model_limits[name], most) for name, most in asdict(BEDROCK).items()}
             )
         if self._rules.images_max is not None:
             limits = replace(limits, images=min(limits.images, self._rules.images_max))
@@ -164,7 +183,7 @@ class MediaRules:
             "images": (limits.images, lambda load, _: load.images),
             "images if one is large": (
                 limits.images_with_large,
-                lambda load, whole: load.images if whole.large_images else 0,
+                lambda load, total: load.images if total.large_images else 0,
             ),
             "documents": (limits.documents, lambda load, _: load.documents),
             "pages": (limits.pages, lambda load, _: load.pages),
@@ -180,16 +199,14 @@ class MediaRules:
         """Why the model cannot get a file of this kind, from this speaker or from this place."""
         kinds = self._model.media
         if media.url and (not media.mime or "*" in media.mime):
-            mime = _ENDINGS.get(media.url.partition("?")[0].rpartition(".")[2].lower(), "")
-            if mime and (media.kind == "file" or mime.startswith(media.kind)):
-                media = media._replace(kind=mime.partition("/")[0], mime=mime)
+            media = _typed_by_extension(media)
         # Bedrock reads documents for every model.
         is_read = media.kind == "file" and self._format == "bedrock"
         if kinds is not None and media.kind not in kinds and not is_read:
             return Reason("media_unsupported", f"the model takes no {_KINDS[media.kind]}")
         if not is_result and not self._takes_from_speaker(piece, media):
             return Reason("media_unsupported", "the model takes files from a user only")
-        if not self._loads(piece, media, is_result):
+        if not self._can_load(piece, media, is_result):
             return UNLOADABLE
         if is_error_page(media):
             return Reason("media_unreadable", "the file is no image")
@@ -198,25 +215,26 @@ class MediaRules:
             return Reason("media_unsupported", f"the model takes no {name} like this")
         return None
 
-    def _is_own(self, piece: Piece) -> bool:
+    def _is_native(self, piece: Piece) -> bool:
         """Whether the piece came in the format of the request, which is one provider's."""
         return source_format(piece.message) == self._format and self._format in _PROVIDERS
 
     def _takes_from_speaker(self, piece: Piece, media: Media) -> bool:
         role = piece.message["role"]
         if role in ("system", "developer"):
-            return self._is_own(piece) and self._format.startswith("openai")
+            return self._is_native(piece) and self._format.startswith("openai")
         if role != ASSISTANT or not self._is_named:
             return True
-        is_openais = self._is_own(piece) and self._format.startswith("openai")
-        return is_openais or (self._is_google and self._format != "openai" and bool(media.data))
+        is_native_openai = self._is_native(piece) and self._format.startswith("openai")
+        return is_native_openai or (
+            self._is_google and self._format != "openai" and bool(media.data)
+        )
 
-    def _loads(self, piece: Piece, media: Media, is_result: bool) -> bool:
+    def _can_load(self, piece: Piece, media: Media, is_result: bool) -> bool:
         """A file that was uploaded stays with its provider."""
-        owner = _PROVIDERS.get(source_format(piece.message)) if media.file_id else None
-        owner = next((by for url, by in _STORES.items() if media.url.startswith(url)), owner)
+        owner = _storing_provider(piece, media)
         if owner == "amazon" and self._model.provider == "anthropic":
-            return self._is_own(piece) and is_result and media.kind == "file"
+            return self._is_native(piece) and is_result and media.kind == "file"
         if owner == "amazon" and is_result and self._model.provider == "amazon":
             return media.kind == "image" and self._format == "bedrock"
         if owner is None or (owner == "google" and self._is_google):
@@ -232,10 +250,10 @@ class MediaRules:
                 return False
         if self._is_google and media.mime.startswith(_NOT_FOR_GOOGLE):
             return False
-        is_as_it_came = self._is_own(piece) and not media.is_mislabelled
+        is_unchanged = self._is_native(piece) and not media.is_mislabelled
         if self._format == "openai" and piece.part["type"] == "file" and not self._rules.file_parts:
-            is_as_it_came = False
-        return (is_as_it_came and self._trusts(media)) or self._carries(media)
+            is_unchanged = False
+        return (is_unchanged and self._trusts(media)) or self._carries(media)
 
     def _trusts(self, media: Media) -> bool:
         """Whether a file goes back in its format although no other one would be written so."""
@@ -246,30 +264,40 @@ class MediaRules:
     def _carries(self, media: Media) -> bool:
         """Whether the format has a place for a file from another one."""
         kind, mime = media.kind, media.mime
-        is_pdf = kind == "file" and mime in (PDF, "")
         match self._format:
-            case "openai" if kind == "audio":
-                return bool(media.data) and BEDROCK_FORMATS.get(mime) in ("mp3", "wav")
-            case "openai" if kind == "image":
-                return bool(media.data_url)
-            case "openai" if self._rules.file_parts:
-                return is_pdf and not media.url
-            case "openai":  # Mistral's API reads documents. A server of its open weights does not.
-                is_read = kind == "file" and mime in _MISTRAL_DOCUMENTS
-                is_there = bool(media.url or (media.data and mime))
-                return is_read and is_there and not self._rules.chat_template
+            case "openai":
+                return self._chat_api_carries(media)
             case "openai-responses":
                 return kind in ("image", "file")
             case "anthropic":
-                return kind == "image" or is_pdf
+                return kind == "image" or _is_pdf(media)
             case "gemini":
                 return bool(media.data_url) and "*" not in mime and bool(mime or media.url)
             case "bedrock":
                 return mime in BEDROCK_FORMATS and bool(media.data or media.url.startswith("s3:"))
-            case "langchain" if kind == "file" and media.url and not self._rules.file_urls:
-                return False
-        is_there = bool(media.data_url) or self._format == "langchain"
-        return is_there and (kind != "file" or is_pdf or self._is_google or not self._model.name)
+        return self._framework_carries(media)
+
+    def _chat_api_carries(self, media: Media) -> bool:
+        """Whether a Chat Completions request can contain the file."""
+        if media.kind == "audio":
+            return bool(media.data) and BEDROCK_FORMATS.get(media.mime) in ("mp3", "wav")
+        if media.kind == "image":
+            return bool(media.data_url)
+        if self._rules.file_parts:
+            return _is_pdf(media) and not media.url
+        # Mistral's API reads documents, but a server that runs its open weights does not.
+        is_supported = media.kind == "file" and media.mime in _MISTRAL_DOCUMENTS
+        has_content = bool(media.url or (media.data and media.mime))
+        return is_supported and has_content and not self._rules.chat_template
+
+    def _framework_carries(self, media: Media) -> bool:
+        """Whether LangChain or the AI SDK can pass the file on to the model."""
+        is_langchain, is_document = self._format == "langchain", media.kind == "file"
+        if is_langchain and is_document and media.url and not self._rules.file_urls:
+            return False
+        if not (media.data_url or is_langchain):
+            return False
+        return not is_document or _is_pdf(media) or self._is_google or not self._model.name
 
     def keeps_text(self, piece: Piece, media: Media) -> bool:
         """Whether a file of text stays a file. Most providers take none."""
@@ -277,27 +305,28 @@ class MediaRules:
             return True
         kinds = self._model.media
         is_read = self._format == "bedrock" or kinds is None or "file" in kinds
-        return is_read and self._is_own(piece) and self._trusts(media)
+        return is_read and self._is_native(piece) and self._trusts(media)
 
     def has_documents(self, piece: Piece) -> bool:
         """Whether the request takes Claude's or Bedrock's document of text as it is."""
         if self._format == "langchain" and source_format(piece.message) == "langchain":
             return self._target.may_be_from("anthropic")
-        return self._format == "anthropic" or (self._format == "bedrock" and self._is_own(piece))
+        return self._format == "anthropic" or (self._format == "bedrock" and self._is_native(piece))
 
     def is_lost(self, piece: Piece) -> bool:
         """Whether a file whose content was not found is of no use. In a provider's own format it
         may have a newer kind of source."""
         is_text = object_or_empty(piece.part.get("source")).get("type") in ("text", "content")
-        return not is_text and (not self._is_own(piece) or "transcript" in piece.part)
+        return not is_text and (not self._is_native(piece) or "transcript" in piece.part)
 
     def load(self, media: Media, measure: Callable[[Media], int]) -> Load:
         limits, size = self._limits, base64_chars(media.data)
         if media.kind == "image":
             side = measure(media) if media.data and limits.side_px != inf else 0
-            return Load(1, int(side > limits.large_side_px), file_bytes=size, side_px=side)
+            large_images = 1 if side > limits.large_side_px else 0
+            return Load(1, large_images, file_bytes=size, side_px=side)
         pages = measure(media) if media.mime == PDF and media.data else 0
-        return Load(documents=int(media.kind == "file"), pages=pages, file_bytes=size)
+        return Load(documents=1 if media.kind == "file" else 0, pages=pages, file_bytes=size)
 
     def why_unfit(self, media: Media, load: Load) -> Reason | None:
         """Why a single file is too large, or cannot be opened."""
@@ -318,7 +347,7 @@ class MediaRules:
         amounts = self._amounts.items()
         return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), None)
 
-    def relieves(self, excess: Reason, whole: Load, file: Load, share: float) -> bool:
+    def relieves(self, excess: Reason, total: Load, file: Load, share: float) -> bool:
         """Whether leaving out a file brings a request nearer to a share of the exceeded limit."""
         limit, amount = self._amounts[excess]
-        return amount(whole, whole) > share * limit and amount(file, whole) > 0
+        return amount(total, total) > share * limit and amount(file, total) > 0

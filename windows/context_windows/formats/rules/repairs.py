@@ -36,11 +36,11 @@ class Repairs(msgspec.Struct):
         """The block as Claude takes it; None if nothing of it is left. `is_anthropics`: it is sent
         in Anthropic's format, with all its members. Adds to `reasons` for each change."""
         if isinstance(block, list):
-            made = [self.repaired(each, is_anthropics, reasons) for each in block]
-            return [new for new, old in zip(made, block, strict=True) if new or not old]
+            items = [self.repaired(each, is_anthropics, reasons) for each in block]
+            return [new for new, old in zip(items, block, strict=True) if new or not old]
         if not isinstance(block, dict):
             return block
-        if is_anthropics and self._is_gone(block):
+        if is_anthropics and self._references_missing_tool(block):
             why = "a reference to a tool that the request does not have"
             reasons.append(Reason("tool_dropped", why))
             return None
@@ -49,9 +49,13 @@ class Repairs(msgspec.Struct):
             for name, each in block.items()
         }
         if is_anthropics and block.get("type") in ("text", "image", "document"):
-            for name in [name for name in _MCP_FIELDS if name in block]:
-                reasons.append(Reason("field_dropped", f"fields left out: {name}"))
-                del block[name]
+            _remove_mcp_fields(block, reasons)
+        self._repair_lifetimes(block, reasons)
+        return block
+
+    def _repair_lifetimes(self, block: Part, reasons: list[Reason]) -> None:
+        """Shorten a one-hour cache breakpoint that follows a five-minute one, in place. Claude
+        requires the longer lifetimes to come first."""
         for name in _BREAKPOINT_FIELDS:
             if not isinstance(control := block.get(name), dict):
                 continue
@@ -61,9 +65,8 @@ class Repairs(msgspec.Struct):
                 why = "a cache mark of an hour behind one of 5 minutes gets 5 minutes"
                 reasons.append(Reason("cache_mark_changed", why))
                 block[name] = {**control, "ttl": "5m"}
-        return block
 
-    def _is_gone(self, block: Part) -> bool:
+    def _references_missing_tool(self, block: Part) -> bool:
         if self.tool_names is None:
             return False
         tool = object_or_empty(block.get("tool")) or block  # `tool_addition`, `tool_removal`
@@ -72,6 +75,14 @@ class Repairs(msgspec.Struct):
         name = str(tool.get("tool_name") or tool.get("name"))
         is_known = name in self.tool_names or name in self.added_names
         return tool.get("type") == "tool_reference" and not is_known
+
+
+def _remove_mcp_fields(block: Part, reasons: list[Reason]) -> None:
+    """Remove the fields that MCP adds to a content block, in place. Claude rejects them."""
+    for name in _MCP_FIELDS:
+        if name in block:
+            reasons.append(Reason("field_dropped", f"fields left out: {name}"))
+            del block[name]
 
 
 def without_top_union(value: Any) -> Any:

@@ -83,18 +83,19 @@ def find_rules(format: str, model: Model) -> Rules:
 
 @lru_cache(maxsize=256)
 def _find_rules(format: str, model: ModelProfile) -> Rules:
-    own, api = _own_rules(format, model), _BY_FORMAT[format]
-    needs_signature = own.calls_need_signature
+    model_rules, api = _model_rules(format, model), _BY_FORMAT[format]
+    needs_signature = model_rules.calls_need_signature
     if needs_signature is None or format not in ("openai", "gemini"):
         needs_signature = api.calls_need_signature  # Other SDKs add a stand-in themselves.
+    is_bound = model_rules.thinking_bound_to_prefix and api.thinking_bound_to_prefix
     combined = {
-        "system_messages": own.system_messages or api.system_messages,
-        "call_ids": own.call_ids or api.call_ids,
-        "opens_with_user": own.opens_with_user or api.opens_with_user,
-        "thinking_bound_to_prefix": own.thinking_bound_to_prefix and api.thinking_bound_to_prefix,
+        "system_messages": model_rules.system_messages or api.system_messages,
+        "call_ids": model_rules.call_ids or api.call_ids,
+        "opens_with_user": model_rules.opens_with_user or api.opens_with_user,
+        "thinking_bound_to_prefix": is_bound,
         "calls_need_signature": needs_signature,
     }
-    rules = Rules(**asdict(own) | combined, model=model, late_results=api.late_results)
+    rules = Rules(**asdict(model_rules) | combined, model=model, late_results=api.late_results)
     if format == "bedrock":
         return _on_bedrock(rules)
     if format == "openai" and model.is_unidentified:  # OpenAI itself may be behind the name.
@@ -102,7 +103,7 @@ def _find_rules(format: str, model: ModelProfile) -> Rules:
     return rules
 
 
-def _own_rules(format: str, model: ModelProfile) -> RequestRules:
+def _model_rules(format: str, model: ModelProfile) -> RequestRules:
     """The model's rules, with all that follows from its chat template."""
     rules = model.rules
     if format in _OF_ONE_PROVIDER and not model.is_known:
@@ -163,11 +164,11 @@ def qualified_name(namespace: object, name: str) -> str:
     `namespace__name` is no such name, it ends with a hash, so that two tools stay apart."""
     if not isinstance(namespace, str) or namespace in ("", DEFAULT_NAMESPACE):
         return tool_name(name)
-    whole = f"{namespace}__{name}"
-    if tool_name(whole) == whole:
-        return whole
-    digest = blake2b(whole.encode(), digest_size=4).hexdigest()
-    return f"{tool_name(whole[-55:])}_{digest}"
+    joined = f"{namespace}__{name}"
+    if tool_name(joined) == joined:
+        return joined
+    digest = blake2b(joined.encode(), digest_size=4).hexdigest()
+    return f"{tool_name(joined[-55:])}_{digest}"
 
 
 class Target(NamedTuple):
@@ -222,14 +223,15 @@ class Target(NamedTuple):
         """Whether the model accepts the signature of a piece: it is its own, and what stood before
         it still does."""
         if envelope_of(piece):
-            is_own = self._named(signature.id).name == self.model.name
-            return is_own and self.format == "openai"
+            is_same_model = self._named(signature.id).name == self.model.name
+            return is_same_model and self.format == "openai"
         message = piece.message
         is_bound = self.rules.thinking_bound_to_prefix and signature.provider == "anthropic"
         if is_bound and self._is_before_rewrite(message, piece.position):
             return False
-        came_in = source_format(message) or self.format
-        if is_bound and came_in.removesuffix("-model") != self.format.removesuffix("-model"):
+        original_format = source_format(message) or self.format
+        is_same_sdk = original_format.removesuffix("-model") == self.format.removesuffix("-model")
+        if is_bound and not is_same_sdk:
             return False  # Another SDK writes what stood before it in another way.
         writer = self._writer(message)
         if writer is None:

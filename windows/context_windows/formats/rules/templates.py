@@ -138,12 +138,9 @@ class _Shape:
         rules = self._rules
         texts = [piece for piece in turn.pieces if piece.kind == TEXT]
         if texts and not rules.text_with_calls:
-            for piece in texts:
-                self._omitted.add(piece, "moved", "text beside a call sent in a message of its own")
-            yield _turn(ASSISTANT, [_text("\n\n".join(each.text for each in texts), texts[0])])
-            if not rules.text_before_calls:
-                yield _turn(USER, [_text(CONTINUE_TEXT % turn.calls[0].call_id, texts[0])])
+            yield from self._text_steps(texts, turn.calls[0])
             turn = _turn(ASSISTANT, [piece for piece in turn.pieces if piece.kind != TEXT])
+        # An unidentified model may verify the signatures, so signed calls stay together.
         is_signed = rules.model.is_unidentified and any(piece.signature for piece in turn.pieces)
         if rules.parallel_calls or len(turn.calls) == 1 or is_signed:
             yield self._in_order(turn)
@@ -156,20 +153,28 @@ class _Shape:
             )
             yield _turn(ASSISTANT, [call])
 
+    def _text_steps(self, texts: list[Piece], first_call: Piece) -> Iterator[Turn]:
+        """The turns that send the model's text separately, before its tool calls."""
+        for piece in texts:
+            self._omitted.add(piece, "moved", "text beside a call sent in a message of its own")
+        yield _turn(ASSISTANT, [_text("\n\n".join(each.text for each in texts), texts[0])])
+        if not self._rules.text_before_calls:  # The template needs a user's turn in between.
+            yield _turn(USER, [_text(CONTINUE_TEXT % first_call.call_id, texts[0])])
+
     def _in_order(self, turn: Turn) -> Turn:
         """The turn with its results in the order of their calls: most templates print no ids."""
         results = [result for call in turn.calls for result in call.results]
-        for result, came in zip(results, turn.results, strict=False):
-            if result is not came:
+        for result, arrived in zip(results, turn.results, strict=False):
+            if result is not arrived:
                 self._omitted.add_message(result.message, "moved", "sent in the order of the calls")
         return replace(turn, results=results)
 
     def _as_text(self, turn: Turn) -> Iterator[Turn]:
         """A turn with calls, for a template that knows none."""
-        said, results = [], []
+        texts, results = [], []
         for piece in turn.pieces:
             if piece.kind == TEXT:
-                said.append(piece.text)
+                texts.append(piece.text)
             for result in piece.results:
                 self._omitted.add(
                     piece, "converted", "a call sent as text: the request has no tools"
@@ -178,12 +183,12 @@ class _Shape:
                     result, "converted", "a result sent as text: the request has no tools"
                 )
                 value = piece.value if isinstance(piece.value, str) else compact(piece.value or {})
-                said.append(f"[call of {piece.name}] {value}")
+                texts.append(f"[call of {piece.name}] {value}")
                 kind = "error" if result.is_error else "result"
                 results.append(f"[{kind} of {piece.name}] {text_and_media(result)[0]}")
         first = turn.calls[0]
         others = [piece for piece in turn.pieces if piece.kind not in (TEXT, CALL)]
-        yield _turn(ASSISTANT, [*others, _text("\n\n".join(said), first)])
+        yield _turn(ASSISTANT, [*others, _text("\n\n".join(texts), first)])
         yield _turn(USER, [_text("\n\n".join(results), first.results[0])])
 
     def _append(self, turn: Turn) -> None:

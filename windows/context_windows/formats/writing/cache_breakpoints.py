@@ -90,8 +90,8 @@ def count_breakpoints(value: Any) -> int:
         return sum(map(count_breakpoints, value))
     if not isinstance(value, dict):
         return 0
-    own = sum(value[name] is not None for name in _NAMES.intersection(value))
-    return own + sum(count_breakpoints(value[name]) for name in _HOLDERS.intersection(value))
+    direct = sum(1 for name in _NAMES.intersection(value) if value[name] is not None)
+    return direct + sum(count_breakpoints(value[name]) for name in _HOLDERS.intersection(value))
 
 
 def without_breakpoints(value: Any) -> Any:
@@ -112,7 +112,8 @@ def first_unfinalized(messages: Sequence[Message]) -> int:
     changes, least = 0, max(0, len(messages) - HELD_MESSAGES_MAX)
     for position in range(len(messages) - 1, least, -1):
         before, after = messages[position - 1]["role"], messages[position]["role"]
-        changes += (before == ASSISTANT) != (after == ASSISTANT)
+        if (before == ASSISTANT) != (after == ASSISTANT):
+            changes += 1
         if changes == 3:
             return position
     return least
@@ -140,59 +141,122 @@ def with_breakpoints(
     """The elements behind the settled part, with our marks, and the state behind the first
     `finalized` of them. If they are the first, a system prompt that is no element of the request
     must stand before them as one. Raises `CrossesBoundary`."""
-    annotated, provider = list(elements), before.provider
-    roles = [*map(_role, elements)]
-    said = next((at for at, role in enumerate(roles) if role != SYSTEM), len(roles))
-    said *= is_first
-    apps = [*map(count_breakpoints, elements)]
-    has_apps = before.has_apps or any(apps[said:])
-    if (not is_first and has_apps != before.expects_apps) or (
-        (finalized or not is_first) and len(elements) - finalized < 3
-    ):
-        raise CrossesBoundary
-    left = CACHE_BREAKPOINTS_MAX - before.used - sum(apps)
+    app_counts = [*map(count_breakpoints, elements)]
+    available = CACHE_BREAKPOINTS_MAX - before.used - sum(app_counts)
+    placer = _Placer(elements, format, before.provider, available)
+    prompt_length = placer.system_prompt_length() if is_first else 0
+    has_apps = before.has_apps or any(app_counts[prompt_length:])
+    if not is_first and has_apps != before.expects_apps:
+        raise CrossesBoundary  # The finalized elements were written on the opposite assumption.
+    if (finalized or not is_first) and len(elements) - finalized < 3:
+        raise CrossesBoundary  # Breakpoints move within the last three elements.
 
-    def add_breakpoint(position: int, spare: int) -> bool:
-        """Returns whether the element can have a mark."""
-        nonlocal left
-        new = _with_breakpoint(annotated[position], format, provider)
-        if new is not None and left > spare and not count_breakpoints(annotated[position]):
-            annotated[position], left = new, left - 1
+    if is_first and not has_apps:
+        placer.add_at_start(prompt_length)
+    has_block, expects_block = before.has_block, False
+    if not (has_apps or has_block):
+        has_block, expects_block = _add_before_recalled(placer, before, finalized, is_first)
+    after = Breakpoints(
+        provider=before.provider,
+        used=before.used + count_breakpoints(placer.annotated[:finalized]),
+        has_apps=before.has_apps or any(app_counts[prompt_length:finalized]),
+        expects_apps=has_apps,
+        has_block=has_block,
+        expects_block=expects_block,
+    )
+    placer.add_at_end(has_apps)
+    if not has_apps:
+        placer.add_before_newest_input()
+    return placer.annotated, after
+
+
+class _Placer:
+    """Adds cache breakpoints to a request's elements until the provider's limit is reached."""
+
+    def __init__(
+        self, elements: Sequence[Element], format: str, provider: str, available: int
+    ) -> None:
+        self.annotated = list(elements)
+        """The elements with the breakpoints that have been added so far."""
+        self._elements = elements
+        self._roles = [*map(_role, elements)]
+        self._format = format
+        self._provider = provider
+        self._available = available
+
+    def system_prompt_length(self) -> int:
+        """The number of system messages at the start."""
+        roles = self._roles
+        return next((at for at, role in enumerate(roles) if role != SYSTEM), len(roles))
+
+    def first_recalled(self) -> int | None:
+        """The index of the first element that contains recalled messages, or None."""
+        roles = self._roles
+        found = (
+            at for at, each in enumerate(self._elements) if _has_recalled_block(each, roles[at])
+        )
+        return next(found, None)
+
+    def add(self, position: int, reserved: int) -> bool:
+        """Add a breakpoint to an element that has none, if `reserved` more remain available.
+        Returns whether the element can carry a breakpoint, even if none was added."""
+        element = self.annotated[position]
+        new = _with_breakpoint(element, self._format, self._provider)
+        if new is not None and self._available > reserved and not count_breakpoints(element):
+            self.annotated[position] = new
+            self._available -= 1
         return new is not None
 
-    block = place = None
-    if not has_apps:
-        if said:
-            add_breakpoint(said - 1, 1)
-        if is_first and said < len(roles) and len(compact(elements[said])) >= OPENING_CHARS_MIN:
-            add_breakpoint(said, 1)
-    if not (has_apps or before.has_block):
-        block = next((at for at, each in enumerate(elements) if _is_block(each, roles[at])), None)
-        if block is not None:
-            place = next((at for at in reversed(range(block)) if add_breakpoint(at, 1)), None)
-        is_finalized = block is not None and place is None and not is_first
-        if is_finalized != before.expects_block:
-            raise CrossesBoundary
-    after = Breakpoints(
-        provider,
-        before.used + count_breakpoints(annotated[:finalized]),
-        before.has_apps or any(apps[said:finalized]),
-        has_apps,
-        before.has_block or (block is not None and block < finalized),
-        block is not None and (place is None or place < finalized),
-    )
-    if provider != OPENAI and annotated:
-        add_breakpoint(len(annotated) - 1, 0)
-        newest = sum(len(_blocks(each)) for each in elements[-2:])
-        if newest >= LOOKBACK_BLOCKS and len(annotated) >= 3 and not has_apps:
-            add_breakpoint(len(annotated) - 3, 0)
-    if roles[-1:] == [USER] and not has_apps:
-        for at in reversed(range(len(annotated))[-3:-1]):
-            # A mark would turn the text of OpenAI's result into a list, and the next request back.
-            is_result = provider == OPENAI and _is_result(annotated[at])
-            if count_breakpoints(annotated[at]) or (not is_result and add_breakpoint(at, 0)):
-                break
-    return annotated, after
+    def add_at_start(self, prompt_length: int) -> None:
+        """Add breakpoints after the system prompt and after a long first message."""
+        if prompt_length:
+            self.add(prompt_length - 1, reserved=1)
+        has_message = prompt_length < len(self._elements)
+        if has_message and len(compact(self._elements[prompt_length])) >= OPENING_CHARS_MIN:
+            self.add(prompt_length, reserved=1)
+
+    def add_at_end(self, has_apps: bool) -> None:
+        """Add a breakpoint at the end, and one at the previous request's end if that is further
+        back than the provider searches. `has_apps`: the app sets breakpoints in its messages."""
+        count = len(self._elements)
+        if self._provider == OPENAI or not count:
+            return  # OpenAI caches up to the end by itself.
+        self.add(count - 1, reserved=0)
+        new_blocks = sum(len(_blocks(each)) for each in self._elements[-2:])
+        if new_blocks >= LOOKBACK_BLOCKS and count >= 3 and not has_apps:
+            self.add(count - 3, reserved=0)
+
+    def add_before_newest_input(self) -> None:
+        """If the request ends with a user's input, add a breakpoint to one of the two elements
+        before that input."""
+        if self._roles[-1:] != [USER]:
+            return
+        for at in reversed(range(len(self.annotated))[-3:-1]):
+            if count_breakpoints(self.annotated[at]):
+                return
+            # A breakpoint would turn the text of an OpenAI tool result into a list, and the next
+            # request would turn it back.
+            is_openai_result = self._provider == OPENAI and _is_result(self.annotated[at])
+            if not is_openai_result and self.add(at, reserved=0):
+                return
+
+
+def _add_before_recalled(
+    placer: _Placer, before: Breakpoints, finalized: int, is_first: bool
+) -> tuple[bool, bool]:
+    """Add a breakpoint before the first recalled messages. Returns the new values of
+    `Breakpoints.has_block` and `expects_block`. Raises `CrossesBoundary`."""
+    block = placer.first_recalled()
+    if block is None:
+        if before.expects_block:
+            raise CrossesBoundary  # The finalized breakpoint is no longer wanted.
+        return False, False
+    position = next((at for at in reversed(range(block)) if placer.add(at, reserved=1)), None)
+    # If none of these elements can carry the breakpoint, it belongs to an earlier element.
+    belongs_to_finalized = position is None and not is_first
+    if belongs_to_finalized != before.expects_block:
+        raise CrossesBoundary
+    return block < finalized, position is None or position < finalized
 
 
 def _role(element: Element) -> str:
@@ -221,7 +285,7 @@ def _blocks(element: Element) -> list[Any]:
     return found if isinstance(found, list) else []
 
 
-def _is_block(element: Element, role: str) -> bool:
+def _has_recalled_block(element: Element, role: str) -> bool:
     texts = (object_or_empty(block).get("text") for block in _blocks(element))
     return role == USER and any(type(text) is str and text.startswith(RECALLED) for text in texts)
 
@@ -241,25 +305,28 @@ def _with_breakpoint(element: Element, format: str, provider: str) -> Element | 
             return None
         if isinstance(holder[name], str):
             blocks = [{"type": "input_text", "text": holder[name]}]
+    accepted_types = _BREAKPOINT_TYPES.get(format, ("text",))
     for position, block in reversed([*enumerate(map(object_or_empty, blocks))]):
-        if (
-            block.get("type") in _BREAKPOINT_TYPES.get(format, ("text",))
-            and block.get("text") != ""
-        ):
-            if format.startswith("ai-sdk"):
-                options = "providerMetadata" if format == "ai-sdk" else "providerOptions"
-                block = _with_option(block, options, provider)
-            else:
-                block = block | _FIELDS[provider]
+        if block.get("type") in accepted_types and block.get("text") != "":
+            block = _block_with_breakpoint(block, format, provider)
             new = {**holder, name: [*blocks[:position], block, *blocks[position + 1 :]]}
             return new if holder is element else {**element, "data": new}
     return None
 
 
+def _block_with_breakpoint(block: Part, format: str, provider: str) -> Part:
+    """A copy of a content block with the field that makes it a cache breakpoint."""
+    if format == "ai-sdk":
+        return _with_option(block, "providerMetadata", provider)
+    if format == "ai-sdk-model":
+        return _with_option(block, "providerOptions", provider)
+    return block | _FIELDS[provider]
+
+
 def _with_option(holder: Part, name: str, provider: str) -> Part:
     options = object_or_empty(holder.get(name))
-    own = object_or_empty(options.get(provider)) | _OPTIONS[provider]
-    return {**holder, name: {**options, provider: own}}
+    provider_options = object_or_empty(options.get(provider)) | _OPTIONS[provider]
+    return {**holder, name: {**options, provider: provider_options}}
 
 
 def _with_cache_point(element: Element, provider: str) -> Element | None:

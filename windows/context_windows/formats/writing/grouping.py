@@ -68,70 +68,121 @@ def group_turns(
 ) -> GroupedTurns:
     """Put the messages behind a seam into turns, each result to its call, and system text where it
     may stand. Moves the seam. Raises `CrossesBoundary`."""
-    turns: list[Turn] = []
-    calls = Calls(target, boundary, omitted)
-    arrivals = Arrivals(messages, boundary, omitted)
+    builder = _TurnBuilder(messages, target, boundary, omitted)
     for message in messages:
+        builder.add(message)
+    return _finished(builder.finish(), target, boundary, omitted)
+
+
+class _TurnBuilder:
+    """Collects messages into turns, and attaches each tool result to its call."""
+
+    def __init__(
+        self, messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
+    ) -> None:
+        self._target = target
+        self._boundary = boundary
+        self._omitted = omitted
+        self._turns: list[Turn] = []
+        self._calls = Calls(target, boundary, omitted)
+        self._arrivals = Arrivals(messages, boundary, omitted)
+
+    def add(self, message: Message) -> None:
+        """Add the next message. Raises `CrossesBoundary`."""
         speaker = _SPEAKERS.get(message["role"], USER)
-        if arrivals.pending:
-            arrivals.announce(turns, message, speaker)
+        if self._arrivals.pending:
+            self._arrivals.announce(self._turns, message, speaker)
         if "shortened" in message:
-            omitted.add_message(
+            self._omitted.add_message(
                 message, "truncated", "shortened to fit the budget; the history has all of it"
             )
         turn: Turn | None = None
-        for piece in _read(message, target, omitted):
-            kind = piece.kind
-            if piece.signature and not target.reads(piece.signature, piece):
-                piece.signature, piece.is_refused = None, True
-                why = "a signature that the model would refuse"
-                if kind != REASONING:  # The dialects report reasoning.
-                    omitted.add_message(message, "field_dropped", why, piece.position)
-            if kind == RESULT:
-                if calls.add_result(piece):
-                    if turns and not omitted.has(piece) and piece.value != MARKER_TEXT:
-                        arrivals.note(piece, turns[-1])
-                else:
-                    turns.append(_late(piece, target, omitted))
-                    turn = None
-                continue
-            if kind == OTHER and piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
-                calls.approve(piece)
-                continue
-            if kind == OTHER and _is_tool_change(piece) and not target.takes_tool_changes:
-                omitted.add(piece, "tool_dropped", "a change of tools that the model cannot read")
-                continue
-            if kind == CALL and is_hosted(piece) and not target.shares_tools_with(message):
-                piece.is_refused = True
-                omitted.add(
-                    piece, "converted", "a call that another provider ran, sent as the app's"
-                )
-            if kind == OTHER and not target.takes(piece.part):
-                piece.is_refused = True
-            by = ASSISTANT if kind == CALL or _is_program_item(piece) else speaker
-            if kind == CALL and not turns and boundary.turn == (ASSISTANT, False):
-                raise CrossesBoundary  # It would continue that turn.
-            joined = None
-            if turn is None and by == ASSISTANT and turns:
-                joined = _continued(turns[-1], piece)
-            if joined is not None:
-                turn = joined
-            elif turn is None or turn.speaker != by or _begins_step(piece, turn):
-                turn = Turn(by, message, [], [], [])
-                if by == ASSISTANT:
-                    calls.begin_turn()
-                    if turns and turns[-1].speaker == ASSISTANT:
-                        turn.pieces = _pending_reasoning(turns[-1])
-                turns.append(turn)
-            turn.pieces.append(piece)
-            if kind == CALL:
-                turn.calls.append(piece)
-                calls.ask(piece, turn)
-    may_go_on = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
-    boundary.is_firm = not (may_go_on or arrivals.pending)
-    arrivals.announce(turns)
-    calls.move_boundary()
-    return _finished(turns, target, boundary, omitted)
+        for piece in _read(message, self._target, self._omitted):
+            if piece.signature and not self._target.reads(piece.signature, piece):
+                self._drop_signature(piece, message)
+            if piece.kind == RESULT:
+                if not self._add_result(piece):
+                    turn = None  # The result became a turn, so the next piece begins a new one.
+            elif piece.kind != OTHER or self._filter_other(piece):
+                turn = self._add_piece(piece, message, speaker, turn)
+
+    def finish(self) -> list[Turn]:
+        """Return the turns, and record their tool calls in the boundary."""
+        turns = self._turns
+        # Reasoning at the very end belongs to the model's next message, if one follows.
+        may_continue = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
+        self._boundary.is_firm = not (may_continue or self._arrivals.pending)
+        self._arrivals.announce(turns)
+        self._calls.move_boundary()
+        return turns
+
+    def _drop_signature(self, piece: Piece, message: Message) -> None:
+        piece.signature, piece.is_refused = None, True
+        if piece.kind != REASONING:  # The dialects report dropped reasoning themselves.
+            why = "a signature that the model would refuse"
+            self._omitted.add_message(message, "field_dropped", why, piece.position)
+
+    def _add_result(self, result: Piece) -> bool:
+        """Attach a tool result to its call. Returns False if it became a separate turn instead."""
+        if not self._calls.add_result(result):
+            self._turns.append(_late_result_turn(result, self._target, self._omitted))
+            return False
+        if self._turns and not self._omitted.has(result) and result.value != MARKER_TEXT:
+            self._arrivals.note(result, self._turns[-1])
+        return True
+
+    def _filter_other(self, piece: Piece) -> bool:
+        """Handle content that only one provider or SDK knows. Returns whether the content belongs
+        in a turn: approvals are kept with their tool call, and unsupported tool changes dropped."""
+        if piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
+            self._calls.approve(piece)
+            return False
+        if _is_tool_change(piece) and not self._target.takes_tool_changes:
+            self._omitted.add(piece, "tool_dropped", "a change of tools that the model cannot read")
+            return False
+        if not self._target.takes(piece.part):
+            piece.is_refused = True
+        return True
+
+    def _add_piece(self, piece: Piece, message: Message, speaker: str, turn: Turn | None) -> Turn:
+        """Add a piece to the right turn, and return that turn. `turn` is the turn that the
+        message's previous piece went into, if any."""
+        is_call = piece.kind == CALL
+        if is_call:
+            self._check_call(piece, message)
+        if is_call or _is_program_item(piece):
+            speaker = ASSISTANT
+        if turn is None:
+            if speaker == ASSISTANT and self._turns:
+                turn = _continued(self._turns[-1], piece)
+        elif turn.speaker != speaker or _begins_step(piece, turn):
+            turn = None
+        if turn is None:
+            turn = Turn(speaker, message, [], [], [])
+            if speaker == ASSISTANT:
+                self._begin_model_turn(turn)
+            self._turns.append(turn)
+        turn.pieces.append(piece)
+        if is_call:
+            turn.calls.append(piece)
+            self._calls.add_call(piece, turn)
+        return turn
+
+    def _check_call(self, call: Piece, message: Message) -> None:
+        """Treat a call that another provider ran as an ordinary tool call. Raises
+        `CrossesBoundary` if the call would continue a finalized turn."""
+        if is_hosted(call) and not self._target.shares_tools_with(message):
+            call.is_refused = True
+            why = "a call that another provider ran, sent as the app's"
+            self._omitted.add(call, "converted", why)
+        if not self._turns and self._boundary.turn == (ASSISTANT, False):
+            raise CrossesBoundary
+
+    def _begin_model_turn(self, turn: Turn) -> None:
+        """Start the model's new turn with the reasoning that ended its previous turn."""
+        self._calls.begin_turn()
+        if self._turns and self._turns[-1].speaker == ASSISTANT:
+            turn.pieces = _pending_reasoning(self._turns[-1])
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
@@ -139,14 +190,14 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     if target.rules.is_history:
         return to_pieces(message)
     role, original = message["role"], sent_original(target.format, target.model, message)
-    is_other = (
+    by_other_model = (
         role == ASSISTANT and "model" in message["metadata"] and target.is_other_writer(message)
     )
-    if is_other and target.format in _OF_MANY_PROVIDERS and "source" in message:
+    if by_other_model and target.format in _OF_MANY_PROVIDERS and "source" in message:
         original = None
 
     def keeps_blank(piece: Piece) -> bool:
-        is_signed = target.format == "gemini" and piece.signature is not None and not is_other
+        is_signed = target.format == "gemini" and piece.signature is not None and not by_other_model
         is_taken = target.format in _WITH_BLANKS and target.rules.openai_features
         if original is not None and (is_signed or (is_taken and len(piece.message["parts"]) > 1)):
             return True
@@ -155,20 +206,27 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
 
     pieces = to_pieces(message, keeps_blank)
     for piece in pieces:
-        piece.original, piece.by_other_model = original, is_other
+        piece.original, piece.by_other_model = original, by_other_model
         if piece.part.get("item") in _PROGRAM_ITEMS:
             _read_program(piece)
         if piece.kind == RESULT:
-            _report_stand_in(piece, omitted)
-    if original is None and not (
-        target.format == "ai-sdk" and source_format(message) in ("", "ai-sdk")
-    ):
-        omitted.add_lost_fields(message, pieces, target.format)
-    if original is None and pieces and source_format(message) == "openai-responses":
-        _name_tool(pieces, omitted)
+            _report_empty_result(piece, omitted)
+    if original is None:
+        _convert_fields(message, pieces, target.format, omitted)
     if role not in _ROLES:
         omitted.add_message(message, "role_changed", "sent as a user's message")
     return pieces
+
+
+def _convert_fields(message: Message, pieces: list[Piece], format: str, omitted: Omissions) -> None:
+    """Report the fields that a message loses in the conversion to `format`, and convert the tool
+    name of a Responses API item."""
+    original_format = source_format(message)
+    # The AI SDK's UI format keeps all fields of its own parts, and of the store's parts.
+    if not (format == "ai-sdk" and original_format in ("", "ai-sdk")):
+        omitted.add_lost_fields(message, pieces, format)
+    if pieces and original_format == "openai-responses":
+        _name_tool(pieces, omitted)
 
 
 def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
@@ -204,11 +262,11 @@ _OF_MANY_PROVIDERS = ("openai", "langchain")
 """Formats in which one model's unknown fields may be refused by another."""
 _WITH_BLANKS = ("openai", "openai-responses")
 
-_STAND_IN = f"an empty result sent as {NO_OUTPUT}"
+_EMPTY_RESULT = f"an empty result sent as {NO_OUTPUT}"
 
 
-def _report_stand_in(result: Piece, omitted: Omissions) -> None:
-    value, why = result.value, _STAND_IN
+def _report_empty_result(result: Piece, omitted: Omissions) -> None:
+    value, why = result.value, _EMPTY_RESULT
     if value == NO_OUTPUT:  # The window has it so already.
         omitted.add_message(result.message, "placeholder_added", why, result.position)
     elif "state" not in result.part and (
@@ -217,7 +275,7 @@ def _report_stand_in(result: Piece, omitted: Omissions) -> None:
         omitted.add(result, "placeholder_added", why)
 
 
-def _late(result: Piece, target: Target, omitted: Omissions) -> Turn:
+def _late_result_turn(result: Piece, target: Target, omitted: Omissions) -> Turn:
     """A result that stands where it came. Most providers take it as text only."""
     message = result.message
     if target.rules.is_history:
@@ -246,8 +304,8 @@ def _continued(last: Turn, piece: Piece) -> Turn | None:
     if last.speaker != ASSISTANT:
         return None
     if last.calls:
-        goes_on = piece.kind in (CALL, REASONING) or _is_program_item(piece)
-        return last if goes_on and not last.results else None
+        continues = piece.kind in (CALL, REASONING) or _is_program_item(piece)
+        return last if continues and not last.results else None
     is_reasoning = all(each.kind == REASONING for each in last.pieces)
     return last if piece.kind == CALL or is_reasoning else None
 
@@ -271,40 +329,16 @@ def _finished(
     rules = target.rules
     if rules.is_history:
         return GroupedTurns([turn for turn in turns if turn.pieces or turn.calls], boundary)
-    for turn in turns:
-        for piece in turn.pieces:
-            if piece.kind == REASONING:
-                for pending in reversed(_pending_reasoning(turn)):  # The answer was cut off there.
-                    omitted.add(pending, "reasoning_dropped", "reasoning that led to nothing")
-                _drop_reasoning_of_cuts(turn, omitted)
-                break
+    _drop_orphaned_reasoning(turns, omitted)
     turns = [turn for turn in turns if turn.pieces]
-    waiting = _close(turns, boundary, omitted)
-    if waiting:  # so that the results can be appended
-        last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
-        if rules.thinking_bound_to_prefix and any(piece.signature for piece in turns[last].pieces):
-            for piece in (piece for turn in turns[last + 1 :] for piece in turn.pieces):
-                omitted.add_dropped(piece, "system text behind a call that waits for its result")
-            del turns[last + 1 :]
-        for turn in turns[last + 1 :]:
-            omitted.add_message(turn.message, "moved", "moved before the calls that wait")
-        turns.append(turns.pop(last))
+    waiting = _close_calls(turns, boundary, omitted)
+    if waiting:
+        _move_waiting_calls_last(turns, rules, omitted)
         boundary.is_firm = False
-    others = [turn for turn in turns if not _changes_tools(turn)]
-    systems = 0
-    while not boundary.has_begun and systems < len(others) and others[systems].speaker == SYSTEM:
-        systems += 1
-    if rules.system_messages != "anywhere":
-        _place_system_text(others, systems, boundary.turn, rules, omitted)
-    if len(others) < len(turns):
-        turns = _place_tool_changes(turns, boundary, omitted)
-    if not boundary.has_begun and systems < len(turns):
-        boundary.has_begun, first = True, turns[systems]
-        if first.speaker != USER and (rules.opens_with_user or first.calls):
-            turns.insert(systems, _added_turn(OPENING_TEXT, seq=None, id="start"))
-            omitted.add_message(
-                first.message, "placeholder_added", f"{OPENING_TEXT} added before it"
-            )
+    turns, prompt_length = _place_system_turns(turns, rules, boundary, omitted)
+    if not boundary.has_begun and prompt_length < len(turns):
+        boundary.has_begun = True
+        _add_opening(turns, prompt_length, rules, omitted)
     if turns:
         boundary.turn = LastTurn(turns[-1].speaker, bool(turns[-1].calls))
         if boundary.turn == (ASSISTANT, False):
@@ -313,6 +347,57 @@ def _finished(
         turns = for_template(turns, rules, boundary, omitted)
     boundary.ends_with = _ends_with(turns, boundary.ends_with)
     return GroupedTurns(turns, boundary, waiting)
+
+
+def _drop_orphaned_reasoning(turns: list[Turn], omitted: Omissions) -> None:
+    """Drop reasoning whose answer is missing or truncated."""
+    for turn in turns:
+        for piece in turn.pieces:
+            if piece.kind == REASONING:
+                for pending in reversed(_pending_reasoning(turn)):  # The answer was cut off there.
+                    omitted.add(pending, "reasoning_dropped", "reasoning that led to nothing")
+                _drop_reasoning_of_cuts(turn, omitted)
+                break
+
+
+def _move_waiting_calls_last(turns: list[Turn], rules: Rules, omitted: Omissions) -> None:
+    """Move the model's last turn to the end, so that the app can append the tool results. Only
+    system text can follow that turn."""
+    last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
+    if rules.thinking_bound_to_prefix and any(piece.signature for piece in turns[last].pieces):
+        # Moving text before the turn would invalidate its signed thinking.
+        for piece in (piece for turn in turns[last + 1 :] for piece in turn.pieces):
+            omitted.add_dropped(piece, "system text behind a call that waits for its result")
+        del turns[last + 1 :]
+    for turn in turns[last + 1 :]:
+        omitted.add_message(turn.message, "moved", "moved before the calls that wait")
+    turns.append(turns.pop(last))
+
+
+def _place_system_turns(
+    turns: list[Turn], rules: Rules, boundary: Boundary, omitted: Omissions
+) -> tuple[list[Turn], int]:
+    """Convert or move the system turns that the model does not accept where they are. Returns the
+    turns, and how many of them form the system prompt at the start of the window."""
+    others = [turn for turn in turns if not _changes_tools(turn)]
+    prompt_length = 0
+    if not boundary.has_begun:
+        while prompt_length < len(others) and others[prompt_length].speaker == SYSTEM:
+            prompt_length += 1
+    if rules.system_messages != "anywhere":
+        _place_system_text(others, prompt_length, boundary.turn, rules, omitted)
+    if len(others) < len(turns):
+        turns = _place_tool_changes(turns, boundary, omitted)
+    return turns, prompt_length
+
+
+def _add_opening(turns: list[Turn], position: int, rules: Rules, omitted: Omissions) -> None:
+    """Insert a placeholder user turn if the conversation, which starts at `position`, must begin
+    with the user but does not."""
+    first = turns[position]
+    if first.speaker != USER and (rules.opens_with_user or first.calls):
+        turns.insert(position, _added_turn(OPENING_TEXT, seq=None, id="start"))
+        omitted.add_message(first.message, "placeholder_added", f"{OPENING_TEXT} added before it")
 
 
 def _trim_answer(last: Piece, target: Target, boundary: Boundary, omitted: Omissions) -> None:
@@ -352,7 +437,7 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
             )
 
 
-def _close(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Piece]:
+def _close_calls(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Piece]:
     """Give calls without a result a marker, but for those in the last turn: they still wait, and
     are returned. The app cannot run a program, so none is returned."""
     last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
@@ -364,10 +449,9 @@ def _close(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Pi
             if turn is last and call.part.get("item") != PROGRAM:
                 waiting.append(call)
             else:
-                boundary.is_firm = (
-                    boundary.is_firm and turn is not last
-                )  # The program's calls may follow.
-                _give(_result_for(call, call.message, MARKER_TEXT), call, turn)
+                if turn is last:
+                    boundary.is_firm = False  # The program's calls may follow.
+                _attach_result(_result_for(call, call.message, MARKER_TEXT), call, turn)
                 omitted.add_message(call.message, "result_missing", _MARKER_ADDED, call.position)
     return waiting
 
@@ -415,10 +499,10 @@ def _place_tool_changes(turns: list[Turn], boundary: Boundary, omitted: Omission
             is_answered = bool(turn.calls) and all(call.results for call in turn.calls)
             follows_user = turn.speaker == USER or is_answered
         if held and follows_user and _next_speaker(turns, position + 1) != USER:
-            for each in held if turn.speaker != SYSTEM else ():
-                omitted.add_message(
-                    each.message, "moved", "moved behind the next message of a user"
-                )
+            if turn.speaker != SYSTEM:
+                for each in held:
+                    why = "moved behind the next message of a user"
+                    omitted.add_message(each.message, "moved", why)
             placed += held
             held = []
     for turn in held:
@@ -445,7 +529,7 @@ def _added_turn(text: str, **fields: Any) -> Turn:
 _MARKER_ADDED = "a marker for a missing result added"
 _RENAMED = "call id changed"
 
-_Asked = list[tuple[Piece, Turn]]
+_CallsWithTurns = list[tuple[Piece, Turn]]
 """The calls of one id, each with its turn."""
 
 
@@ -459,7 +543,7 @@ class Calls:
         self._format, self._defined = target.format, target.app_names
         self._omitted = omitted
         self._counts: dict[str, int] = {}
-        self._by_id: dict[str, _Asked] = {}
+        self._by_id: dict[str, _CallsWithTurns] = {}
         self._by_approval: dict[str, tuple[Piece, Turn]] = {}
 
     def begin_turn(self) -> None:
@@ -467,7 +551,7 @@ class Calls:
         if self._is_by_turn:
             self._counts.clear()
 
-    def ask(self, call: Piece, turn: Turn) -> None:
+    def add_call(self, call: Piece, turn: Turn) -> None:
         given = call.call_id
         self._by_id.setdefault(given, []).append((call, turn))
         if self._rules.is_history:
@@ -491,8 +575,8 @@ class Calls:
             return True
         if self._defined.get(accepted) == call.name:
             return False
-        is_own = call.original is not None or self._format == "ai-sdk"
-        return is_own and (self._format == "gemini" or not self._rules.strict_tool_names)
+        is_native = call.original is not None or self._format == "ai-sdk"
+        return is_native and (self._format == "gemini" or not self._rules.strict_tool_names)
 
     def add_result(self, result: Piece) -> bool:
         """Give the result to the latest call of its id that has none. True if it has found its
@@ -504,11 +588,7 @@ class Calls:
         if calls is None and self._rules.is_history:
             return False
         if calls is None:
-            is_approval = result.call_id in self._by_approval
-            if not is_approval and not self._boundary.approvals.count(result.call_id):
-                self._omitted.add(
-                    result, "call_missing", "a result whose call is not in the window"
-                )
+            self._report_missing_call(result)
             return True
         call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
         if call.results and result.value == MARKER_TEXT:
@@ -521,12 +601,22 @@ class Calls:
         if call.results:
             if _is_running(call):
                 return False
-            self._omitted.add(call.results[0], "superseded", "a result that a later one replaces")
-            turn.results = [each for each in turn.results if each is not call.results[0]]
-        _give(result, call, turn)
+            self._drop_earlier_result(call, turn)
+        _attach_result(result, call, turn)
         return True
 
-    def _with_finalized(self, given: str, calls: _Asked | None) -> _Asked | None:
+    def _report_missing_call(self, result: Piece) -> None:
+        """Report a result without a tool call, unless its id belongs to an approval."""
+        is_approval = result.call_id in self._by_approval
+        if not is_approval and not self._boundary.approvals.count(result.call_id):
+            self._omitted.add(result, "call_missing", "a result whose call is not in the window")
+
+    def _drop_earlier_result(self, call: Piece, turn: Turn) -> None:
+        earlier = call.results[0]
+        self._omitted.add(earlier, "superseded", "a result that a later one replaces")
+        turn.results = [each for each in turn.results if each is not earlier]
+
+    def _with_finalized(self, given: str, calls: _CallsWithTurns | None) -> _CallsWithTurns | None:
         """The calls that a result may answer, if the latest one behind the seam has its own."""
         boundary = self._boundary
         if boundary.unanswered_calls.count(given):
@@ -563,28 +653,28 @@ class Calls:
         call.approvals = (*call.approvals, {**part, **renamed})
         if part.get("approved") is False and not call.results:
             reason = part.get("reason") or DENIED_TEXT
-            _give(_result_for(call, approval.message, reason, is_error=True), call, turn)
+            _attach_result(_result_for(call, approval.message, reason, is_error=True), call, turn)
 
     def move_boundary(self) -> None:
         """Note the calls in the seam. Those without a result must not have their marker yet."""
         if not self._by_id:
             return
         boundary = self._boundary
-        asked = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
-        boundary.calls = boundary.calls.plus(given for given, _ in asked)
-        unanswered = (given for given, call in asked if not call.results)
+        all_calls = [(given, call) for given, calls in self._by_id.items() for call, _ in calls]
+        boundary.calls = boundary.calls.plus(given for given, _ in all_calls)
+        unanswered = (given for given, call in all_calls if not call.results)
         boundary.unanswered_calls = boundary.unanswered_calls.plus(unanswered)
         boundary.approvals = boundary.approvals.plus(self._by_approval)
-        if boundary.running_calls or any(_is_running(call) for _, call in asked):
+        if boundary.running_calls or any(_is_running(call) for _, call in all_calls):
             running = dict(boundary.running_calls)
-            for given, call in asked:
+            for given, call in all_calls:
                 running.pop(given, None)
                 if _is_running(call):
                     running[given] = call.call_id, call.name
             boundary.running_calls = running
 
 
-def _first_open(calls: _Asked) -> tuple[Piece, Turn]:
+def _first_open(calls: _CallsWithTurns) -> tuple[Piece, Turn]:
     """The call that the next result answers. Those of one turn are answered in their order."""
     call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
     return next((one for one, of in calls if of is turn and not one.results), call), turn
@@ -594,7 +684,7 @@ def _is_running(call: Piece) -> bool:
     return bool(call.results) and call.results[0].part.get("status") == "running"
 
 
-def _give(result: Piece, call: Piece, turn: Turn) -> None:
+def _attach_result(result: Piece, call: Piece, turn: Turn) -> None:
     call.results = (result,)
     turn.results.append(result)
 
@@ -663,13 +753,17 @@ class Arrivals:
             return
         arrived = [each for each in self.pending if seq is None or each.message["seq"] < seq]
         self.pending = [each for each in self.pending if each not in arrived]
-        last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
-        is_said = last is not None and last.speaker == ASSISTANT and not last.calls
-        if arrived and speaker == ASSISTANT and is_said:
+        if arrived and speaker == ASSISTANT and _ends_with_answer(turns):
             turns.append(_announcement(arrived))
             self._omitted.add_message(
                 turns[-1].message, "placeholder_added", "a note on the late result added"
             )
+
+
+def _ends_with_answer(turns: list[Turn]) -> bool:
+    """Whether the last turn, ignoring system text, is the model's and has no tool calls."""
+    last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
+    return last is not None and last.speaker == ASSISTANT and not last.calls
 
 
 def _announcement(results: Sequence[Piece]) -> Turn:

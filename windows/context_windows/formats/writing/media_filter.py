@@ -72,7 +72,7 @@ _ERROR_FLAGS = ("is_error", "isError", "status", "errorText")
 _WITH_ERROR_FILES = ("anthropic", "bedrock", "langchain")
 
 
-class _Place(NamedTuple):
+class _Location(NamedTuple):
     """Where a part stands, or one item of its output."""
 
     number: int
@@ -113,7 +113,7 @@ class MediaFilter:
         self._measure = measure
         self._target = target
         self._is_first = before is None
-        self._files: list[tuple[_Place, Load, float]] = []
+        self._files: list[tuple[_Location, Load, float]] = []
         """Each with the time at which its URL expires."""
         self._expires_s = before.expires_s if before else inf
         self._load = before.load if before else Load()
@@ -140,39 +140,40 @@ class MediaFilter:
         if self._target.is_claude:
             message = self.messages[index] = self._repaired(message)
         for piece in to_pieces(message):
-            place = _Place(index, piece)
+            location = _Location(index, piece)
             if piece.kind == CALL:
-                self._add_call(place)
+                self._add_call(location)
             elif piece.kind == RESULT:
-                self._add_result(place)
+                self._add_result(location)
             else:
-                self._add_content(place)
+                self._add_content(location)
         if self._files and self._rules.excess(self._load):
             self._make_room(index)
 
     def _repaired(self, message: Message) -> Message:
         parts, is_anthropics = list(message["parts"]), self._format == "anthropic"
-        is_own = source_format(message) == "anthropic"
+        is_native = source_format(message) == "anthropic"
         for position, part in enumerate(parts):
             reasons: list[Reason] = []
-            is_whole = is_anthropics and (is_own or part["type"] != "text")
-            made = self._repairs.repaired(part, is_whole, reasons)
+            keeps_all_fields = is_anthropics and (is_native or part["type"] != "text")
+            repaired = self._repairs.repaired(part, keeps_all_fields, reasons)
             for code, why in reasons:
-                parts[position] = made or _text(f"[{part['type']} left out]")
+                parts[position] = repaired or _text(f"[{part['type']} left out]")
                 self._omitted.add_message(message, code, why, position)
         return {**message, "parts": parts}
 
-    def _add_call(self, place: _Place) -> None:
+    def _add_call(self, location: _Location) -> None:
         """Arguments are an object. Servers of open models parse those of every earlier call."""
-        call = place.piece
+        call = location.piece
         if call.part.get("custom") or is_hosted(call) or _is_object(call.value):
             return
         is_blank = isinstance(call.value, str) and not call.value.strip()
         part = {**call.part, "input": {} if is_blank else input_object(call.value)}
-        self._replace(place, part, Reason("converted", "arguments that are no object stand in one"))
+        why = Reason("converted", "arguments that are no object stand in one")
+        self._replace(location, part, why)
 
-    def _add_result(self, place: _Place) -> None:
-        result = place.piece
+    def _add_result(self, location: _Location) -> None:
+        result = location.piece
         if is_hosted(result):
             return
         found = contents(result)
@@ -183,39 +184,40 @@ class MediaFilter:
                 part |= {"state": "output-available"} if "state" in part else {}
                 part = self._with_output(part, [each.part for each in found])
                 why = "an error with files sent as a result that says so"
-                self._replace(place, part, Reason("converted", why))
+                self._replace(location, part, Reason("converted", why))
             for item, piece in enumerate(found):
                 if piece.media:
-                    self._add_file(place._replace(output=found, item=item), piece, piece.media)
+                    self._add_file(location._replace(output=found, item=item), piece, piece.media)
                 elif piece.kind == OTHER:
-                    self._leave_out(place._replace(output=found, item=item), piece, _EMPTY)
-        self._citations.add_sources(self._part_at(place))
+                    self._leave_out(location._replace(output=found, item=item), piece, _EMPTY)
+        self._citations.add_sources(self._part_at(location))
 
-    def _add_content(self, place: _Place) -> None:
-        piece = place.piece
+    def _add_content(self, location: _Location) -> None:
+        piece = location.piece
         media, part = piece.media, piece.part
         if media is not None:
-            self._add_file(place, piece, media)
+            self._add_file(location, piece, media)
         elif piece.kind == OTHER and (text := self._document_text(piece)):
-            self._send_as_text(place, text)
+            self._send_as_text(location, text)
         elif piece.kind == OTHER and is_empty_file(part):
-            self._leave_out(place, piece, _EMPTY)
+            self._leave_out(location, piece, _EMPTY)
         elif piece.kind == OTHER and part_kind(part) == MEDIA and self._rules.is_lost(piece):
-            self._leave_out(place, piece, UNLOADABLE)
+            self._leave_out(location, piece, UNLOADABLE)
         elif part["type"] == GENERATED_IMAGE and self._format == "openai-responses":
-            self._count(place, Load(file_bytes=base64_chars(string_or_empty(part.get("result")))))
+            size = base64_chars(string_or_empty(part.get("result")))
+            self._count(location, Load(file_bytes=size))
         else:
-            self._check_citations(place)
-        self._citations.add_sources(self._part_at(place))
+            self._check_citations(location)
+        self._citations.add_sources(self._part_at(location))
 
-    def _part_at(self, place: _Place) -> Part:
-        part: Part = self.messages[place.number]["parts"][place.piece.position]
+    def _part_at(self, location: _Location) -> Part:
+        part: Part = self.messages[location.number]["parts"][location.piece.position]
         return part
 
-    def _check_citations(self, place: _Place) -> None:
-        if (cited := self._citations.checked(place.piece)) is not place.piece.part:
+    def _check_citations(self, location: _Location) -> None:
+        if (cited := self._citations.checked(location.piece)) is not location.piece.part:
             why = "citations are left out or renumbered: a source left"
-            self._replace(place, cited, Reason("citation_changed", why))
+            self._replace(location, cited, Reason("citation_changed", why))
 
     def _document_text(self, piece: Piece) -> str:
         """What a document of text says, if the format has no such block."""
@@ -226,64 +228,66 @@ class MediaFilter:
             return ""
         return f"{title}:\n{text}" if title else text
 
-    def _add_file(self, place: _Place, piece: Piece, media: Media) -> None:
-        rules, is_result = self._rules, place.output is not None
+    def _add_file(self, location: _Location, piece: Piece, media: Media) -> None:
+        rules, is_result = self._rules, location.output is not None
         if not rules.keeps_text(piece, media) and (text := text_in(media)):
-            self._send_as_text(place, text)
+            self._send_as_text(location, text)
             return
         if why := rules.why_not(piece, media, is_result):
-            self._leave_out(place, piece, why)
+            self._leave_out(location, piece, why)
             return
         expires_s = expiry_s(media.url) if media.url else inf
         if expires_s != inf and expires_s <= _time_s(piece.message):
-            self._leave_out(place, piece, _EXPIRED)
+            self._leave_out(location, piece, _EXPIRED)
             return
         load = rules.load(media, self._measure)
         if why := rules.excess(load) or rules.why_unfit(media, load):
-            self._leave_out(place, piece, why)
+            self._leave_out(location, piece, why)
             return
         if media.is_mislabelled:
             why = Reason("converted", f"the file is {media.mime}")
-            self._replace(place, relabelled(piece.part, media), why)
+            self._replace(location, relabelled(piece.part, media), why)
         if self._format == "gemini" and (signature := piece.part.get("thoughtSignature")):
             # That of a generated image is as large as the image.
             load = load.plus(Load(file_bytes=base64_chars(string_or_empty(signature))))
-        self._count(place, load, expires_s)
+        self._count(location, load, expires_s)
 
-    def _count(self, place: _Place, load: Load, expires_s: float = inf) -> None:
-        self._files.append((place, load, expires_s))
+    def _count(self, location: _Location, load: Load, expires_s: float = inf) -> None:
+        self._files.append((location, load, expires_s))
         self._load = self._load.plus(load)
         self._expires_s = min(self._expires_s, expires_s)
 
     def _drop_expired(self, newest: Message) -> None:
         now_s = _time_s(newest)
-        self._give_way(_EXPIRED, lambda _, __, expires_s: expires_s <= now_s)
+        self._drop_files(_EXPIRED, lambda _, __, expires_s: expires_s <= now_s)
         self._note_rewrite(newest["seq"] or 0, self.messages[:-1])
 
     def _make_room(self, newest: int) -> None:
         """Let the oldest files give way: down to half of each exceeded limit, but those of the
         newest message only down to the limit."""
 
-        def relieves(excess: Reason, place: _Place, load: Load, _: float) -> bool:
-            share = 1.0 if place.number == newest else 0.5
+        def relieves(excess: Reason, location: _Location, load: Load, _: float) -> bool:
+            share = 1.0 if location.number == newest else 0.5
             return self._rules.relieves(excess, self._load, load, share)
 
         while excess := self._rules.excess(self._load):
-            self._give_way(excess, partial(relieves, excess))
+            self._drop_files(excess, partial(relieves, excess))
         self._note_rewrite(self.messages[newest]["seq"] or 0, self.messages)
 
-    def _give_way(self, why: Reason, leaves: Callable[[_Place, Load, float], bool]) -> None:
+    def _drop_files(
+        self, why: Reason, should_drop: Callable[[_Location, Load, float], bool]
+    ) -> None:
         """Leave out earlier files. They are asked in their order."""
         if not self._is_first:
             raise ChangesWindow
         files, self._files = self._files, []
-        for place, load, expires_s in files:
-            if leaves(place, load, expires_s):
+        for location, load, expires_s in files:
+            if should_drop(location, load, expires_s):
                 self._load = self._load.plus(load, -1)
-                piece = place.output[place.item] if place.output else place.piece
-                self._leave_out(place, piece, why)
+                piece = location.output[location.item] if location.output else location.piece
+                self._leave_out(location, piece, why)
             else:
-                self._files.append((place, load, expires_s))
+                self._files.append((location, load, expires_s))
         self._expires_s = min((expires_s for *_, expires_s in self._files), default=inf)
 
     def _note_rewrite(self, seq: int, messages: Sequence[Message]) -> None:
@@ -294,31 +298,33 @@ class MediaFilter:
             citations.begin(message)
             for piece in to_pieces(message):
                 if piece.kind != CALL:
-                    self._check_citations(_Place(index, piece))
+                    self._check_citations(_Location(index, piece))
                     citations.add_sources(piece.part)
 
-    def _send_as_text(self, place: _Place, text: str) -> None:
+    def _send_as_text(self, location: _Location, text: str) -> None:
         """From another format this is a conversion like any other, and no change."""
-        is_own = source_format(place.piece.message) == self._format
-        why = Reason("converted", "a file of text is sent as text") if is_own else None
-        self._replace(place, _text(text), why)
+        is_native = source_format(location.piece.message) == self._format
+        why = Reason("converted", "a file of text is sent as text") if is_native else None
+        self._replace(location, _text(text), why)
 
-    def _leave_out(self, place: _Place, piece: Piece, why: Reason) -> None:
+    def _leave_out(self, location: _Location, piece: Piece, why: Reason) -> None:
         if piece.part["type"] == GENERATED_IMAGE:
             # The item stays, as OpenAI refuses reasoning without the item that it led to.
-            self._replace(place, {**piece.part, "result": None}, why)
+            self._replace(location, {**piece.part, "result": None}, why)
             return
         self._citations.lose(piece)
-        self._replace(place, _text(left_out([piece])), why)
+        self._replace(location, _text(left_out([piece])), why)
 
-    def _replace(self, place: _Place, part: Part, why: Reason | None) -> None:
-        message, position = self.messages[place.number], place.piece.position
+    def _replace(self, location: _Location, part: Part, why: Reason | None) -> None:
+        message, position = self.messages[location.number], location.piece.position
         parts = list(message["parts"])
-        if place.output is not None:
-            place.output[place.item] = msgspec.structs.replace(place.output[place.item], part=part)
-            part = self._with_output(parts[position], [each.part for each in place.output])
+        if location.output is not None:
+            location.output[location.item] = msgspec.structs.replace(
+                location.output[location.item], part=part
+            )
+            part = self._with_output(parts[position], [each.part for each in location.output])
         parts[position] = part
-        self.messages[place.number] = {**message, "parts": parts}
+        self.messages[location.number] = {**message, "parts": parts}
         if why:
             self._omitted.add_message(message, *why, position)
 
@@ -327,13 +333,13 @@ class MediaFilter:
         is_text = all(item["type"] == "text" for item in items)
         output: Any = "\n".join(item["text"] for item in items) if is_text else items
         # OpenAI's own tools take no other output than theirs.
-        made = {name: value for name, value in result.items() if name != "item"}
-        if "state" in made and is_text and self._format == "ai-sdk":
-            made.pop("output", None)  # No other state passes the tool's `outputSchema`.
-            return {**made, "state": "output-error", "errorText": output}
-        if "state" not in made and made["type"] == "tool-result":
-            return {**made, "output": {"type": "text" if is_text else "content", "value": output}}
-        return {**made, output_field(made): output}
+        fields = {name: value for name, value in result.items() if name != "item"}
+        if "state" in fields and is_text and self._format == "ai-sdk":
+            fields.pop("output", None)  # No other state passes the tool's `outputSchema`.
+            return {**fields, "state": "output-error", "errorText": output}
+        if "state" not in fields and fields["type"] == "tool-result":
+            return {**fields, "output": {"type": "text" if is_text else "content", "value": output}}
+        return {**fields, output_field(fields): output}
 
 
 def _are_plain(parts: list[Part]) -> bool:
@@ -492,9 +498,17 @@ class Citations(msgspec.Struct, array_like=True):
         given = holder.get(name)
         if not isinstance(given, list):
             return part
-        kept = [made for each in given if (made := self._checked(each, piece.message)) is not None]
-        if kept == given:
-            return part
+        kept = [
+            checked
+            for each in given
+            if (checked := self._checked_citation(each, piece.message)) is not None
+        ]
+        return part if kept == given else self._with_citations(piece, cited, name, kept)
+
+    def _with_citations(self, piece: Piece, cited: Part, name: str, kept: list[Any]) -> Part:
+        """The text part with `kept` as its citations, in the field `name`. `cited` is Bedrock's
+        `citationsContent`, which is empty in other formats."""
+        part = piece.part
         if cited and kept:
             return {**part, "bedrock": {"citationsContent": {**cited, name: kept}}}
         # Another format has no citations, also while their source is there.
@@ -504,15 +518,21 @@ class Citations(msgspec.Struct, array_like=True):
             return {**part, name: kept}
         return {key: value for key, value in part.items() if key not in (name, "bedrock")}
 
-    def _checked(self, citation: Any, message: Message) -> Any:
+    def _checked_citation(self, citation: Any, message: Message) -> Any:
         if not isinstance(citation, dict):
             return citation
         kind = string_or_empty(citation.get("type"))
         if kind in _TOOLS:
-            return citation if _TOOLS[kind] in self._tools or self._is_as_seen(message) else None
+            is_kept = _TOOLS[kind] in self._tools or self._has_same_sources(message)
+            return citation if is_kept else None
         if kind == "web_search_result_location":
             is_there = self._urls.count(string_or_empty(citation.get("url")))
-            return citation if is_there or (self._urls and self._is_as_seen(message)) else None
+            is_kept = bool(is_there or (self._urls and self._has_same_sources(message)))
+            return citation if is_kept else None
+        return self._renumbered(citation, message)
+
+    def _renumbered(self, citation: Part, message: Message) -> Part | None:
+        """The citation with the current index of its source; None if the source is gone."""
         # Bedrock has the index one level further in.
         place, location = next(iter(object_or_empty(citation.get("location")).items()), ("", None))
         holder = location if isinstance(location, dict) else citation
@@ -531,25 +551,14 @@ class Citations(msgspec.Struct, array_like=True):
         self, sources: tuple[_Source, ...], given: int, citation: Part, message: Message
     ) -> int | None:
         """Where the source of a citation is now. None if it left, or if that is not certain."""
-        title = string_or_empty(citation.get("document_title") or citation.get("title"))
-        address = string_or_empty(citation.get("source"))
-        quote = _squeezed(_joined(citation.get("cited_text") or citation.get("sourceContent")))
-        is_of_text = citation.get("type") in ("char_location", "content_block_location")
-        if 0 <= given < len(sources) and self._is_as_seen(message):
+        if 0 <= given < len(sources) and self._has_same_sources(message):
             return given
-        by_text, by_title = [], []
-        for index, source in enumerate(sources):
-            if source.title != title or source.address not in ("", address):
-                continue
-            if source.text is None and title and not is_of_text:
-                by_title.append(index)
-            elif source.text is not None and quote and quote in _squeezed(source.text):
-                by_text.append(index)
+        by_text, by_title = _matching_sources(sources, citation)
         if by_text:
             return given if given in by_text else by_text[-1]
         return by_title[0] if len(by_title) == 1 else None
 
-    def _is_as_seen(self, message: Message) -> bool:
+    def _has_same_sources(self, message: Message) -> bool:
         """Whether the sources before the message are those that its writer got."""
         if self._has_lost:
             return False
@@ -559,6 +568,25 @@ class Citations(msgspec.Struct, array_like=True):
         return not is_overtaken(self._rewrites, seq, message.get("window_version"))
 
 
+def _matching_sources(sources: Sequence[_Source], citation: Part) -> tuple[list[int], list[int]]:
+    """The indexes of the sources with the citation's title: first the texts that contain the
+    quote, then the files, which can only be matched by title."""
+    title = string_or_empty(citation.get("document_title") or citation.get("title"))
+    address = string_or_empty(citation.get("source"))
+    cited_text = _joined(citation.get("cited_text") or citation.get("sourceContent"))
+    quote = _without_whitespace(cited_text)
+    is_of_text = citation.get("type") in ("char_location", "content_block_location")
+    by_text, by_title = [], []
+    for index, source in enumerate(sources):
+        if source.title != title or source.address not in ("", address):
+            continue
+        if source.text is None and title and not is_of_text:
+            by_title.append(index)
+        elif source.text is not None and quote and quote in _without_whitespace(source.text):
+            by_text.append(index)
+    return by_text, by_title
+
+
 def _joined(content: Any) -> str:
     """A text, or the texts of blocks."""
     if not isinstance(content, list):
@@ -566,7 +594,7 @@ def _joined(content: Any) -> str:
     return "".join(string_or_empty(object_or_empty(each).get("text")) for each in content)
 
 
-def _squeezed(text: str) -> str:
+def _without_whitespace(text: str) -> str:
     return "".join(text.split())
 
 
@@ -590,16 +618,7 @@ def as_model_reads(
         return messages
     index, position = found
     message = messages[index]
-    part = message["parts"][position]
-    provider = summary_provider(part)
-    came_in = source_format(message)
-    came_in = came_in or (_SUMMARY_FORMATS[provider] if part["type"] == "compaction" else "ai-sdk")
-    is_for_provider = target.may_be_from(provider)
-    is_read = came_in == target.format and (
-        is_for_provider or came_in == _SUMMARY_FORMATS[provider]
-    )
-    # Servers of open models speak Anthropic's format too, but know no such block.
-    is_read = is_read and not (provider == "anthropic" and target.model.is_open)
+    is_read = _reads_summary(target, message, message["parts"][position])
     if boundary.has_begun and (boundary.has_unread_summary or not is_read):
         raise ChangesWindow
     if is_read:
@@ -611,14 +630,35 @@ def as_model_reads(
             omitted.add_message(earlier, "superseded", "a provider's compaction stands for it")
         else:
             kept.append(earlier)
+    return [*kept, _with_summary_as_text(message, position, omitted), *messages[index + 1 :]]
+
+
+def _reads_summary(target: Target, message: Message, part: Part) -> bool:
+    """Whether the model understands `part`, a summary that a provider's compaction wrote."""
+    provider = summary_provider(part)
+    if provider == "anthropic" and target.model.is_open:
+        return False  # Servers of open models accept Anthropic's format, but not this block.
+    provider_format = _SUMMARY_FORMATS[provider]
+    original_format = source_format(message)
+    if not original_format:
+        original_format = provider_format if part["type"] == "compaction" else "ai-sdk"
+    if original_format != target.format:
+        return False
+    return target.may_be_from(provider) or original_format == provider_format
+
+
+def _with_summary_as_text(message: Message, position: int, omitted: Omissions) -> Message:
+    """The message from its summary part onward. Claude's summary becomes ordinary text. OpenAI's
+    is encrypted, so it is dropped."""
+    part = message["parts"][position]
     # Blank parts keep the positions that `omitted` names.
     parts = [{"type": "text", "text": ""}] * position + message["parts"][position:]
-    text = str(part.get("content") or part["text"]) if provider == "anthropic" else ""
+    text = str(part.get("content") or part["text"]) if summary_provider(part) == "anthropic" else ""
     parts[position] = {"type": "text", "text": text}
     why = f"a compaction that the model cannot read is {'sent as text' if text else 'left out'}"
     omitted.add_message(message, "converted" if text else "part_dropped", why, position)
     changed = {name: value for name, value in message.items() if name != "source"}
-    return [*kept, {**changed, "parts": parts}, *messages[index + 1 :]]
+    return {**changed, "parts": parts}
 
 
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:

@@ -195,10 +195,10 @@ def unchanged_names(tools: list[Json] | dict[str, Json], format: str, rules: Rul
     """
     shape = _SHAPES.get(format, format)
     is_strict = rules.strict_tool_names and shape != "gemini"
-    own = (tool for tool in read_tools(tools) if shape in tool.formats)
+    native = (tool for tool in read_tools(tools) if shape in tool.formats)
     return {
         function.name
-        for tool in own
+        for tool in native
         for function in tool.functions
         if not is_strict or "namespace" in function.others or _sent_name(function) == function.name
     }
@@ -226,17 +226,16 @@ def write_tools(
                 given = {**given, "name": list(tools)[position]}
             is_bare = shape == "gemini" and "name" in given
             (declared if is_bare else written).append(given)
-            continue
-        losses: list[Reason] = []
-        if tool.hosted:
-            losses.append(Reason("tool_dropped", f"{format} has no tool {_label(tool.hosted)}"))
-        for function in tool.functions:
-            if made := _converted(function, tool, shape, names, losses):
-                (declared if shape == "gemini" else written).append(made)
-        for code, why in losses:
-            omitted.add_tool(position, code, why)
+        else:
+            converted = _converted_tool(tool, position, format, names, omitted)
+            (declared if shape == "gemini" else written).extend(converted)
     if declared:
         written.insert(0, {"functionDeclarations": declared})
+    return _request_fields(written, shape)
+
+
+def _request_fields(written: list[Json], shape: str) -> Json:
+    """The fields of a request that contain these tool definitions, in the format `shape`."""
     if not written:
         return {}
     if shape == AI_SDK:
@@ -260,7 +259,7 @@ def count_breakpoints(written: Json) -> int:
     tools = written.get("toolConfig", written).get("tools")
     if not isinstance(tools, list):
         return 0
-    return sum(bool(tool.get("cache_control") or tool.get("cachePoint")) for tool in tools)
+    return sum(1 for tool in tools if tool.get("cache_control") or tool.get("cachePoint"))
 
 
 # --- reading ----------------------------------------------------------------------------------
@@ -282,14 +281,10 @@ def _read(given: Json) -> Tool:
     if kind is not None and not isinstance(kind, str):
         raise FormatError("has a `type` that is no string.")
     if given.get("function") is not None:
-        beside = _without(given, "function")
-        return Tool(given, (CHAT,), (_function(beside | object_or_empty(given["function"])),))
+        outer_fields = _without(given, "function")
+        return Tool(given, (CHAT,), (_function(outer_fields | object_or_empty(given["function"])),))
     if given.keys() & _BEDROCK:
-        if "toolSpec" not in given:
-            return Tool(given, ("bedrock",), hosted=given)
-        spec = object_or_empty(given["toolSpec"])
-        schema = object_or_empty(spec.get("inputSchema")).get("json")
-        return Tool(given, ("bedrock",), (_function(spec | {"inputSchema": schema}),))
+        return _bedrock(given)
     if kind is None and "name" not in given:
         return _gemini(given)
     if kind in (None, "custom") and "input_schema" in given and not given.keys() & _MCP_ONLY:
@@ -302,6 +297,14 @@ def _read(given: Json) -> Tool:
     if kind == "namespace":
         return _namespace(given)
     return Tool(given, _owners(kind, given), hosted=given)
+
+
+def _bedrock(given: Json) -> Tool:
+    if "toolSpec" not in given:
+        return Tool(given, ("bedrock",), hosted=given)
+    spec = object_or_empty(given["toolSpec"])
+    schema = object_or_empty(spec.get("inputSchema")).get("json")
+    return Tool(given, ("bedrock",), (_function(spec | {"inputSchema": schema}),))
 
 
 def _gemini(given: Json) -> Tool:
@@ -357,24 +360,29 @@ def _json_schema(schema: Any) -> Any:
     """The JSON Schema for Gemini's `Schema`, a subset of OpenAPI 3.0, in either spelling."""
     if not isinstance(schema, dict):
         return [_json_schema(each) for each in schema] if isinstance(schema, list) else schema
-    made: Json = {}
+    converted: Json = {}
     for spelled, value in _without(schema).items():
         key = re.sub("_(.)", lambda letter: letter[1].upper(), spelled)
-        if key in ("properties", "defs", "$defs") and isinstance(value, dict):
-            value = {name: _json_schema(each) for name, each in value.items()}
-        elif key in ("items", "anyOf", "additionalProperties"):
-            value = _json_schema(value)
-        elif key == "type" and isinstance(value, str):
-            value = value.lower()
-        elif key == "ref" and isinstance(value, str):
-            value = value.replace("#/defs/", "#/$defs/")
-        elif key.startswith(("min", "max")) and re.fullmatch("[0-9]{1,18}", str(value)):
-            value = int(value)  # its JSON has 64-bit numbers as strings
-        made[f"${key}" if key in ("ref", "defs") else key] = value
-    made.pop("propertyOrdering", None)
-    if made.pop("nullable", False) and isinstance(made.get("type"), str):
-        made["type"] = [made["type"], "null"]
-    return made
+        converted[f"${key}" if key in ("ref", "defs") else key] = _json_schema_value(key, value)
+    converted.pop("propertyOrdering", None)
+    if converted.pop("nullable", False) and isinstance(converted.get("type"), str):
+        converted["type"] = [converted["type"], "null"]
+    return converted
+
+
+def _json_schema_value(key: str, value: Any) -> Any:
+    """Convert the value of one keyword from Gemini's `Schema` to JSON Schema."""
+    if key in ("properties", "defs", "$defs") and isinstance(value, dict):
+        return {name: _json_schema(each) for name, each in value.items()}
+    if key in ("items", "anyOf", "additionalProperties"):
+        return _json_schema(value)
+    if key == "type" and isinstance(value, str):
+        return value.lower()
+    if key == "ref" and isinstance(value, str):
+        return value.replace("#/defs/", "#/$defs/")
+    if key.startswith(("min", "max")) and re.fullmatch("[0-9]{1,18}", str(value)):
+        return int(value)  # Gemini's JSON encodes 64-bit integers as strings.
+    return value
 
 
 def _objects(given: Json, key: str) -> list[Json]:
@@ -390,6 +398,24 @@ def _without(fields: Json, *names: str) -> Json:
 
 
 # --- writing ----------------------------------------------------------------------------------
+
+
+def _converted_tool(
+    tool: Tool, position: int, format: str, names: set[str], omitted: Omissions
+) -> list[Json]:
+    """The tool's functions as definitions in `format`. Adds their names to `names`, and reports
+    all losses under the tool's `position` in the setting."""
+    shape = _SHAPES.get(format, format)
+    losses: list[Reason] = []
+    if tool.hosted:
+        losses.append(Reason("tool_dropped", f"{format} has no tool {_label(tool.hosted)}"))
+    converted = []
+    for function in tool.functions:
+        if definition := _converted(function, tool, shape, names, losses):
+            converted.append(definition)
+    for code, why in losses:
+        omitted.add_tool(position, code, why)
+    return converted
 
 
 def _converted(

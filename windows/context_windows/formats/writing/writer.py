@@ -27,7 +27,7 @@ from context_windows.formats.dialects import anthropic
 from context_windows.formats.omissions import Entry, Omissions, Reason
 from context_windows.formats.reading.registry import DIALECTS, LISTS, PARTS, find_dialect
 from context_windows.formats.rules.repairs import Repairs, without_top_union
-from context_windows.formats.rules.request_rules import HISTORY, Target, find_rules
+from context_windows.formats.rules.request_rules import HISTORY, Rules, Target, find_rules
 from context_windows.formats.turns import (
     CACHE_BREAKPOINTS_MAX,
     SYSTEM,
@@ -251,10 +251,8 @@ class Writer(msgspec.Struct, frozen=True):
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
         """The step that settles the `count` messages of `finalizing`. Raises `CrossesBoundary`."""
-        room, breakpoint_blocks = (
-            self._room,
-            finalizing.grouped.breakpoint_blocks if finalizing else (),
-        )
+        room = self._room
+        breakpoint_blocks = finalizing.grouped.breakpoint_blocks if finalizing else ()
         if breakpoint_blocks or end.grouped.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
             room = limit_breakpoints(room, breakpoint_blocks, end.grouped.breakpoint_blocks)
         breakpoints = (
@@ -283,11 +281,8 @@ class Writer(msgspec.Struct, frozen=True):
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
         """Put our cache marks into the bodies. Returns the state behind `finalizing`. Raises
         `CrossesBoundary`."""
-        name, first, is_first = (
-            self.list_name,
-            (finalizing or end).body,
-            not self._boundary.has_begun,
-        )
+        name, is_first = self.list_name, not self._boundary.has_begun
+        first = (finalizing or end).body
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
         finalized = [*system, *finalizing.body[name]] if finalizing else []
         elements = [*(finalized or system), *end.body[name]]
@@ -344,41 +339,63 @@ def begin(
     target = Target(rules, rewrites, format, alias=alias, app_names=renamed)
     omitted = Omissions()
     repairs = Repairs()
-    if tools and (target.is_claude or not rules.top_level_unions):
-        tools = _repaired_tools(tools, target, repairs, omitted)
-    of_tools = write_tools(tools, format, unchanged, omitted) if tools and rules.tools else {}
-    if format == "bedrock" and tools is not None and not of_tools:  # Calls need a `toolConfig`.
-        target = target._replace(rules=dataclasses.replace(rules, tools=False))
-    kinds = [tool.get("type") for tool in of_tools.get("tools", ())] if format == "openai" else []
-    if kinds and "custom" not in kinds:
-        target = target._replace(rules=dataclasses.replace(rules, custom_calls=False))
-    if format == "anthropic" and tools is not None:
-        names = [tool.get("name") for tool in of_tools.get("tools", ())]
-        repairs.tool_names = frozenset(map(str, names)) if all(names) else None  # MCP's have none.
-    for position in range(len(tools) if tools and not rules.tools else 0):
-        omitted.add_tool(position, "tool_dropped", "the model takes no tools")
+    tool_fields = _tool_fields(tools, target, unchanged, repairs, omitted) if tools else {}
+    if tools is not None:
+        target = target._replace(rules=_rules_for_tools(rules, format, tool_fields))
+        if format == "anthropic":
+            repairs.tool_names = _tool_names(tool_fields)
     provider = breakpoint_provider(format, rules.model) if cache_marks else ""
-    breakpoints = Breakpoints(provider, count_breakpoints(of_tools))
+    breakpoints = Breakpoints(provider, count_breakpoints(tool_fields))
     room = Room(max(0, CACHE_BREAKPOINTS_MAX - breakpoints.used))
     first = instructions_message(instructions) if instructions else None
-    written = Written(of_tools, [], _listed(omitted.entries())) if tools else None
+    written = Written(tool_fields, [], _listed(omitted.entries())) if tools else None
     return Writer(
         target, measure, Boundary(), room, repairs, None, first, written, _breakpoints=breakpoints
     )
 
 
+def _tool_fields(
+    tools: Any, target: Target, unchanged: set[str], repairs: Repairs, omitted: Omissions
+) -> dict[str, Any]:
+    """The fields of the request that define `tools`; empty if the model accepts none of them."""
+    if target.is_claude or not target.rules.top_level_unions:
+        tools = _repaired_tools(tools, target, repairs, omitted)
+    if target.rules.tools:
+        return write_tools(tools, target.format, unchanged, omitted)
+    for position in range(len(tools)):
+        omitted.add_tool(position, "tool_dropped", "the model takes no tools")
+    return {}
+
+
+def _rules_for_tools(rules: Rules, format: str, tool_fields: dict[str, Any]) -> Rules:
+    """The rules, restricted to the kinds of tool calls that the request's definitions allow."""
+    if format == "bedrock" and not tool_fields:
+        return dataclasses.replace(rules, tools=False)  # Tool calls require a `toolConfig`.
+    if format == "openai":
+        kinds = [tool.get("type") for tool in tool_fields.get("tools", ())]
+        if kinds and "custom" not in kinds:
+            return dataclasses.replace(rules, custom_calls=False)
+    return rules
+
+
+def _tool_names(tool_fields: dict[str, Any]) -> frozenset[str] | None:
+    """The names of an Anthropic request's tools; None if one has no name, like an MCP toolset."""
+    names = [tool.get("name") for tool in tool_fields.get("tools", ())]
+    return frozenset(map(str, names)) if all(names) else None
+
+
 def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omissions) -> Any:
-    made = []
+    repaired = []
     for position, tool in enumerate(tools.values() if isinstance(tools, dict) else tools):
         flat = without_top_union(tool)
         if flat != tool:
             why = "the union at the top of its schema is one object"
             omitted.add_tool(position, "converted", why)
         reasons: list[Reason] = []
-        made.append(repairs.repaired(flat, False, reasons) if target.is_claude else flat)
+        repaired.append(repairs.repaired(flat, False, reasons) if target.is_claude else flat)
         for code, why in reasons:
             omitted.add_tool(position, code, why)
-    return dict(zip(tools, made, strict=True)) if isinstance(tools, dict) else made
+    return dict(zip(tools, repaired, strict=True)) if isinstance(tools, dict) else repaired
 
 
 def write_window(
