@@ -1,18 +1,23 @@
-"""Messages of every SDK in, requests for every provider out.
+"""Reads the messages of every supported SDK, and writes requests for every provider.
 
-    incoming = read({"role": "user", "content": "Hello"})[0]        # the shape tells the format
+    incoming = read({"role": "user", "content": "Hello"})[0]        # detects the format
     window = write_window(messages, "openai", model="gpt-5.2")
     client.chat.completions.create(model="gpt-5.2", messages=window.body["messages"])
 
-`read` gives what the store keeps, and `write_window` what a provider accepts, in four steps:
-`media_filter` replaces what the model does not take, `messages.parts` reads the parts of all
-dialects into one shape, `grouping` puts them into turns by the rules of `request_rules`, and
-`dialects` writes them. `begin` gives the same writer for a window that grows.
+`read` converts a message to the form that the store keeps. `write_window` converts stored messages
+to a request that a provider accepts, in four steps:
 
-`reading/` and `writing/` have the two directions, `dialects/` the shapes of each SDK, and `rules/`
-what a model accepts. The files beside them have the types that all of these share.
+1. `media_filter` replaces the content that the model does not accept.
+2. `messages.parts` parses the content of all formats into one type, `Piece`.
+3. `grouping` groups the pieces into turns, following `request_rules`.
+4. A module in `dialects` writes the turns in the requested format.
 
-Everything here is a function of its arguments: no I/O, clock or randomness.
+`begin` returns a writer that runs these steps incrementally, for a window that grows.
+
+`reading/` and `writing/` implement the two directions, `dialects/` has a module for each SDK's
+format, and `rules/` describes what a model accepts. The top-level modules contain shared types.
+
+All functions here are pure: they use no I/O, clock or randomness.
 """
 
 from context_windows.formats.reading.registry import (

@@ -1,9 +1,9 @@
-"""The entries of `omitted`: how a request differs from its messages.
+"""Collects the entries of `omitted`, the report of how a request differs from the stored messages.
 
-A message goes back as it came, or `Omissions` reports why not. A piece of a message that came in
-the request's format has that message as its `original`. A dialect writes the piece from there, with
-all that the store does not know, unless `Omissions.has` it: so a step that changes a piece must
-report it, or the change is not sent.
+A message is either sent unchanged, or `Omissions` reports why not. If a message arrived in the
+request's format, its pieces (its parsed parts) refer to the client's message as their `original`. A
+dialect copies such a piece from the original, including unknown fields, unless `Omissions.has` the
+piece. So a step that changes a piece must report the change, or the change is not sent.
 """
 
 from collections.abc import Collection, Sequence
@@ -15,7 +15,7 @@ from context_windows.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT,
 from context_windows.messages.shapes import Message
 
 OmissionCode = Literal[
-    # The model does not get it.
+    # Content that the model does not receive.
     "media_unsupported",
     "media_over_limit",
     "media_unreadable",
@@ -26,7 +26,7 @@ OmissionCode = Literal[
     "call_missing",
     "superseded",
     "blank",
-    # The model gets it in another form.
+    # Content that the model receives in another form.
     "truncated",
     "citation_changed",
     "cache_mark_changed",
@@ -35,45 +35,51 @@ OmissionCode = Literal[
     "moved",
     "joined",
     "converted",
-    # The model gets something that no message has.
+    # Content that was added, and is in no stored message.
     "result_missing",
     "placeholder_added",
 ]
-"""The kind of an entry, for programs. docs/using/formats.md, "What was changed", defines each."""
+"""The machine-readable kind of an entry in `omitted`. The section "What was changed" of
+docs/using/formats.md defines each code."""
 
 
 class Reason(NamedTuple):
-    """The code of an entry, and a few words for people."""
+    """Why content was dropped or changed: a code for programs, and a short explanation for
+    people."""
 
     code: OmissionCode
     why: str
 
 
 Entry = tuple[int | None, int | None, OmissionCode, str, str]
-"""Of `omitted`: seq, part, code, why, and the setting or ""."""
+"""An entry of `omitted`: the message's sequence number, the part's index, the code, the
+explanation, and the name of the affected setting ("" for a stored message)."""
 
 AS_USER = "system text sent as a user's"
 NAMES_CHARS_MAX = 200
 SIGNATURE_LOST = "a signature left out"
 _UNSIGNED_CALLS = ("anthropic", "bedrock", "openai-responses")
+"""Formats that have no field for the signature of a tool call."""
 _UNSIGNED_TEXTS = (*_UNSIGNED_CALLS, "openai")
-"""Formats without a place for the signature of a call, and for that of a text."""
+"""Formats that have no field for the signature of a text part."""
 
 
 class Omissions:
-    """All that is left out, changed or added. An entry that is added twice is there once."""
+    """Records everything that is dropped, changed or added while a request is written. Duplicate
+    entries are recorded once."""
 
     def __init__(self) -> None:
         self._entries: dict[Entry, None] = {}
         self._parts: set[tuple[int, int, bool]] = set()
 
     def add(self, piece: Piece, code: OmissionCode, why: str) -> None:
-        """Report that a piece is left out, or that its content is changed."""
+        """Report that a piece of a message was dropped, or that its content was changed."""
         self._parts.add((id(piece.message["parts"]), piece.position, piece.kind == RESULT))
         self.add_message(piece.message, code, why, piece.position)
 
     def add_dropped(self, piece: Piece, why: str) -> None:
-        """Report a piece of any kind for which the request has no place."""
+        """Report that a piece was dropped because the request cannot contain it. The piece's kind
+        determines the code."""
         if piece.kind == MEDIA:
             self.add(piece, "media_unsupported", why)
         else:
@@ -82,18 +88,22 @@ class Omissions:
     def add_message(
         self, message: Message, code: OmissionCode, why: str, part: int | None = None
     ) -> None:
-        """Report a change of a message, or of the part at a position, that leaves the content as
-        it is: another role, place or id."""
+        """Report a change to a message, or to its part at index `part`, such as a new role,
+        position or id. Unlike `add`, this does not stop a dialect from copying the original
+        content."""
         self._entries[message["seq"], part, code, why, message.get("setting", "")] = None
 
     def add_tool(self, position: int, code: OmissionCode, why: str) -> None:
-        """Report a change of an element of the setting `tools`."""
+        """Report a change to the tool definition at index `position` of the `tools` setting."""
         self._entries[None, position, code, why, "tools"] = None
 
     def add_joined(self, pieces: Sequence[Piece]) -> None:
-        """Report the messages that have become one with others. `pieces` are those of that one. It
-        is no change if a format keeps in one message what another has in several, such as
-        results."""
+        """Report that several stored messages were merged. `pieces` is the merged message's
+        content.
+
+        Nothing is reported if the merge only reflects a difference between formats, as when one
+        format keeps all tool results in one message and another has a message for each.
+        """
         if len(pieces) < 2 or are_of_one_message(pieces):
             return
         speakers = {id(piece.message) for piece in pieces if piece.kind in (TEXT, MEDIA)}
@@ -102,7 +112,8 @@ class Omissions:
                 self.add_message(piece.message, "joined", "joined with a neighbour")
 
     def add_lost_fields(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
-        """Report the members that a message loses because it is not written from its original."""
+        """Report the fields that a message loses when it is converted to `format`, instead of being
+        copied from the client's original."""
         lost = unknown_fields(message)
         if "name" in lost and _keeps_name(pieces, format):
             del lost["name"]
@@ -119,7 +130,7 @@ class Omissions:
             self.add_message(message, "field_dropped", f"fields left out: {names}")
 
     def has(self, piece: Piece) -> bool:
-        """Whether `add` has reported the piece, or something inside it."""
+        """Whether `add` has reported this piece, or any content inside it."""
         if not self._parts:
             return False
         key = (id(piece.message["parts"]), piece.position)
@@ -128,12 +139,13 @@ class Omissions:
         )
 
     def is_as_it_came(self, piece: Piece) -> bool:
-        """Whether the piece is written from its original."""
+        """Whether the piece is unchanged, so that a dialect can copy it from the client's
+        original."""
         if piece.original is None or self.has(piece):
             return False
         if piece.kind == TEXT and piece.part.get("text") != piece.text:
             return False
-        # Media that was found inside a text or an object needs parts of its own.
+        # Media that is embedded in a result's string or object must be sent as separate parts.
         may_hide_media = piece.kind == RESULT and not isinstance(piece.value, list)
         return not may_hide_media or isinstance(contents(piece), str)
 
@@ -167,6 +179,6 @@ _KEPT = {
     "openai-responses": ("detail",),
     "ai-sdk-model": OPTIONS,
 }
-"""Members that a format also takes from the parts of others."""
+"""For each format, the extra fields that it keeps when it converts a part from another format."""
 
 _NEVER_LOST = TRANSLATED | {"name"}

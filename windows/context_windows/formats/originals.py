@@ -1,10 +1,11 @@
-"""Rebuilds a message as it came, its original, from the stored message.
+"""Rebuilds the original of a stored message: the message exactly as the client sent it.
 
-The parts tell nearly all of it. `source` holds the rest: the format, the style in which the client
-writes it (`detect_style` of the dialect), and how the message differs from what the parts give.
+The stored parts contain nearly all of the original. The message's `source` field holds the rest:
+the format, the client's style of writing it (see the dialect's `detect_style`), and the difference
+between the original and the message that the parts alone would produce.
 
-Invariant: a difference never brings back what compaction has taken from the parts, and still holds
-for the other parts.
+Invariant: applying the difference never restores content that compaction has removed from a part.
+The difference still applies to the other parts.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -17,6 +18,7 @@ from context_windows.messages.file_stubs import by_digests
 from context_windows.messages.shapes import Message
 
 Rebuild = Callable[[Message, str | None], dict[str, Any]]
+"""A dialect's `build_message`, which builds an SDK's message from stored parts and a style."""
 
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
@@ -24,7 +26,8 @@ _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 def build_source(
     format: str, style: str | None, original: dict[str, Any], rebuilt: dict[str, Any]
 ) -> dict[str, Any]:
-    """What `rebuild_original` needs to give the original, where the parts alone give `made`."""
+    """Return the `source` field that `rebuild_original` needs to reproduce `original`. `rebuilt` is
+    the message that the stored parts alone produce."""
     source: dict[str, Any] = {"format": format}
     if style is not None:
         source["style"] = style
@@ -34,8 +37,8 @@ def build_source(
 
 
 def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
-    """The message as it came, from its parts and its source. If compaction has changed parts, the
-    message has these changes."""
+    """Rebuild the message that the client sent, from its stored parts and its `source`. If
+    compaction has changed the parts, the result contains those changes."""
     source = message["source"]
     rebuilt = rebuild(message, source.get("style"))
     has_difference = len(source) != (2 if "style" in source else 1)
@@ -43,8 +46,8 @@ def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
 
 
 def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
-    """The members of a message, at any depth, that its source has and its parts have not. None
-    that are inside `skipped` ones."""
+    """Return the fields, at any depth, that a message's `source` adds to those that its parts
+    produce. Does not search inside objects whose field name is in `skipped`."""
     found: list[tuple[str, Any]] = []
     if "members" in difference:
         replaced = difference.get("was", ())
@@ -63,7 +66,8 @@ def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tu
 def with_source_metadata(
     difference: dict[str, Any], metadata: Any, is_added: bool
 ) -> dict[str, Any]:
-    """A source, or its part for LangChain's `data`, with this metadata in place of the old."""
+    """Return a message's `source` with its `metadata` field replaced, also inside LangChain's
+    `data`. If there is no such field, one is added only if `is_added` is true."""
     fields, inside = difference.get("members", {}), difference.get("inside", {})
     if is_added or "metadata" in fields:
         return {**difference, "members": {**fields, "metadata": metadata}}
@@ -74,9 +78,14 @@ def with_source_metadata(
 
 
 def _difference(rebuilt: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
-    """What `_changed` needs to make the one into the other: `fields` to set, `absent` ones to take
-    away, checksums of what `was` in their place, and the differences `inside` members that are
-    objects and of `each` object in a list."""
+    """Describe how `_apply_difference` can turn `rebuilt` into `original`. Empty keys are left out.
+
+    - `members`: the fields to set.
+    - `absent`: the names of the fields to remove.
+    - `was`: checksums of the values that are replaced or removed, to detect later compaction.
+    - `inside`: the differences of nested objects.
+    - `each`: the differences of the objects in lists.
+    """
     fields: dict[str, Any] = {}
     inside: dict[str, Any] = {}
     each: dict[str, Any] = {}
@@ -122,7 +131,8 @@ def _apply_difference(rebuilt: dict[str, Any], difference: dict[str, Any]) -> di
 def _applicable_changes(
     rebuilt: dict[str, Any], difference: dict[str, Any]
 ) -> tuple[Sequence[str], dict[str, Any]]:
-    """The fields to remove and the fields to set, except for changes that would undo compaction."""
+    """Return the fields to remove and the fields to set, without the changes that would undo a
+    compaction. A value whose checksum differs from the recorded one has been compacted."""
     absent, fields = difference.get("absent", ()), difference.get("members", {})
     checksums = difference["was"]
     edited = [name for name in checksums if checksum(rebuilt.get(name)) != checksums[name]]
@@ -134,7 +144,8 @@ def _applicable_changes(
 
 
 def _element_difference(rebuilt: dict[str, Any], original: dict[str, Any]) -> list[Any]:
-    """The key of an element of a list, a checksum of its members' names, and its difference."""
+    """Describe one object in a list by its `_key`, a checksum of its field names, and its
+    difference from the original."""
     return [_key(rebuilt), checksum(sorted(rebuilt)), _difference(rebuilt, original)]
 
 
@@ -144,7 +155,7 @@ def _apply_to_list(rebuilt: list[dict[str, Any]], elements: list[Any]) -> list[d
         for element in reversed(elements):
             by_key.setdefault(element[0], []).append(element)
         elements = [(by_key.get(_key(item)) or [(0, 0, {})]).pop() for item in rebuilt]
-    # An element with other members is of another kind, such as a note in place of a file.
+    # An object with different field names was replaced, for example a file by a placeholder.
     return [
         _apply_difference(item, inner) if inner and checksum(sorted(item)) == names else item
         for item, (_, names, inner) in zip(rebuilt, elements, strict=True)
@@ -152,8 +163,8 @@ def _apply_to_list(rebuilt: list[dict[str, Any]], elements: list[Any]) -> list[d
 
 
 def _key(element: dict[str, Any]) -> int:
-    """Finds an element in a list that has lost others. Calls and results are found by their id or
-    name, because compaction changes the rest."""
+    """Return a hash that identifies an object in a list from which others may have been removed.
+    Tool calls and results are identified by id or name, because compaction changes the rest."""
     for holder in (element, *element.values()):
         if isinstance(holder, dict) and (name := holder.get("id") or holder.get("name")):
             return checksum(name)
@@ -170,5 +181,6 @@ def _are_objects(value: Any) -> bool:
 
 
 def checksum(value: Any) -> int:
-    """32 bits that depend neither on the order of members nor on the keys of stubs."""
+    """Return a 32-bit checksum of a JSON value. It ignores the order of fields, and identifies a
+    stored file by the digest of its content instead of its storage key."""
     return crc32(by_digests(_encode_sorted(value)))

@@ -1,9 +1,13 @@
-"""What the arrangement makes and the dialects write: turns, in which each call has its results.
+"""Turns, the intermediate form between stored messages and a request, and helpers to write them.
 
-A window can be cut at a seam between two messages, so that the messages on each side are written by
-themselves. The steps of the writer note in a `Boundary` the little that later messages depend on.
-Invariant: a step that would change anything before the seam raises `CrossesBoundary`. So
-`find_boundaries` only has to guess well: a bad guess costs time, never a wrong request.
+`grouping` builds the turns, in which each tool call holds its results. The dialects write them.
+
+A window can be split at a boundary between two messages, so that each side is written separately.
+The messages before the boundary are then finalized: their output is reused as the window grows. A
+`Boundary` records the few facts about them that later messages depend on.
+
+Invariant: a step that would change any output before the boundary raises `CrossesBoundary`. So
+`find_boundaries` only has to guess well: a bad guess costs time, but never gives a wrong request.
 """
 
 from array import array
@@ -22,50 +26,55 @@ from context_windows.messages.shapes import Message, Part
 SYSTEM, USER, ASSISTANT = "system", "user", "assistant"
 
 OPENING_TEXT = "[start]"
-"""The question before a model's first words if the conversation has none: some providers require
-that a user speaks first, and all require it before a call."""
+"""A placeholder user message for a conversation that the model begins. Some providers require the
+user to speak first, and all require a user message before a tool call."""
 
 RECEIVED_TEXT = "[results received]"
-"""The model's turn between results and a user's words, where one message cannot have both."""
+"""A placeholder assistant message between tool results and the user's next message, for models that
+do not accept both in one message."""
 
 
 CACHE_BREAKPOINTS_MAX = 4
-"""Anthropic refuses a request with more `cache_control`, and Bedrock one with more cache points."""
+"""Maximum number of cache breakpoints in a request. Anthropic rejects more `cache_control` fields,
+and Bedrock more cache points."""
 
 
 class Turn(msgspec.Struct, gc=False):
-    """What one speaker says without a break. Results stand in their calls, not here."""
+    """Consecutive content from one speaker: the system, the user or the assistant. Tool results
+    belong to the turn that contains their calls."""
 
     speaker: str
     message: Message
-    """The message with which it began."""
+    """The stored message with which the turn begins."""
     pieces: list[Piece]
-    """Empty in a history, for a result whose call is elsewhere. `calls` then has a stand-in."""
+    """The turn's content, in order. When a history is written for display, a tool result whose call
+    is on another page gets a turn without pieces, and `calls` holds a placeholder call."""
     calls: list[Piece] = []
-    """Those of the pieces that are calls."""
+    """The tool calls among the turn's `pieces`."""
     results: list[Piece] = []
-    """Those of the calls, as they arrived."""
+    """The results of the turn's tool calls, in order of arrival."""
 
 
 class GroupedTurns(msgspec.Struct):
-    """The turns behind a seam, for a dialect to write."""
+    """Messages grouped into turns, ready for a dialect to write them in its format."""
 
     turns: list[Turn]
     boundary: "Boundary"
-    """Its members for dialects stand before the turns. The dialect moves them."""
+    """The state carried over from earlier messages. The fields that dialects own (`role`, `names`
+    and `of_dialect`) still describe the position before `turns`; the dialect advances them."""
     waiting: Sequence[Piece] = ()
-    """Calls at the end without a result."""
+    """The tool calls at the end of the window that have no result yet."""
     breakpoint_blocks: list["BreakpointBlock"] = []
-    """The dialect adds its blocks that have cache marks, in their order."""
+    """The request's blocks that have cache breakpoints, in order. The dialect fills this list."""
 
 
 def left_out(pieces: Sequence[Piece]) -> str:
-    """The text in place of a user's message of which nothing can be sent. Without it the model
-    would have no question to answer."""
+    """Return a placeholder such as "[image left out]" for content that cannot be sent. Without it,
+    a user's message could be empty, and the model would have no question to answer."""
     return f"[{', '.join(piece.part['type'] for piece in pieces)} left out]"
 
 
-# --- messages that go back as they came ----------------------------------------------------------
+# --- messages that are sent in their original form ----------------------------------------------
 
 STORE_FIELDS = frozenset(
     {
@@ -74,7 +83,7 @@ STORE_FIELDS = frozenset(
         *("adk_event", "adk_state"),  # of the Python client's sessions for Google's ADK
     }
 )
-"""What a client's message says to the store, not to a model."""
+"""Fields of a client's message that are meant for the store, and are never sent to a model."""
 
 RESPONSE_FIELDS = frozenset(
     {
@@ -83,7 +92,7 @@ RESPONSE_FIELDS = frozenset(
         *("context_management", "usage_metadata", "response_metadata"),
     }
 )
-"""What providers and SDKs say about an answer. It is no part of a request."""
+"""Fields that providers and SDKs add to a response, and that do not belong in a request."""
 
 _DATA = frozenset(
     {
@@ -91,7 +100,7 @@ _DATA = frozenset(
         *("annotations", "reasoning_details", "extra_content"),
     }
 )
-"""Members whose nulls are values."""
+"""Fields that contain arbitrary data, in which a null is a real value and must be kept."""
 
 TRANSLATED = frozenset(
     {
@@ -109,13 +118,16 @@ TRANSLATED = frozenset(
         *RESPONSE_FIELDS,
     }
 )
-"""Members that pieces carry into every format, or that mean nothing to a model."""
+"""Fields that are never reported as lost when a message is converted to another format: they are
+either translated, or mean nothing to a model."""
 
 OPTIONS = ("providerOptions", "providerMetadata", "callProviderMetadata", "extras")
+"""Fields in which the AI SDK and LangChain keep provider-specific options."""
 
 
 def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
-    """Whether a result has media in another shape than its format's own, such as MCP's."""
+    """Whether a tool result contains media in a foreign shape, such as MCP's. `is_own` recognises a
+    media item that has the shape of the request's format."""
     found = contents(result)
     if isinstance(found, str):
         return False
@@ -125,14 +137,15 @@ def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
 
 
 def message_fields(message: dict[str, Any]) -> dict[str, Any]:
-    """The members of a message: in LangChain's `data`, in the `kwargs` that its `dumpd` and
-    `JSON.stringify` write, or in the message itself."""
+    """Return the object that holds a message's fields. That is usually the message itself, but
+    LangChain nests them in `data`, or in `kwargs` after `dumpd` or `JSON.stringify`."""
     found = (message.get(name) for name in ("data", "kwargs"))
     return next((each for each in found if isinstance(each, dict)), message)
 
 
 def request_fields(message: dict[str, Any], *written: str) -> dict[str, Any]:
-    """The members of an original that go back beside those that the dialect has `written`."""
+    """Return the fields of a client's message that can be copied into a request. Excludes nulls,
+    `STORE_FIELDS`, `RESPONSE_FIELDS`, and the `written` fields, which the caller sets itself."""
     return {
         name: value
         for name, value in message.items()
@@ -144,8 +157,8 @@ def request_fields(message: dict[str, Any], *written: str) -> dict[str, Any]:
 
 
 def without_nulls(value: dict[str, Any], nullable: Collection[str] = ()) -> dict[str, Any]:
-    """An object of an answer as a request takes it: the SDKs' dumps write null for what was not
-    there, and their request types refuse that."""
+    """Return a copy of a response object without null fields, except those named in `nullable`. The
+    SDKs serialize absent fields as null, but their request types reject null."""
     return {
         name: each if name in _DATA else _inner_without_nulls(each, nullable)
         for name, each in value.items()
@@ -160,7 +173,8 @@ def _inner_without_nulls(value: Any, nullable: Collection[str]) -> Any:
 
 
 def unknown_fields(message: Message) -> dict[str, Any]:
-    """The members with a value that a message has outside its parts."""
+    """Return the non-empty fields of a client's message that the store does not interpret, and so
+    keeps outside the message's parts."""
     source = message.get("source")
     if not source or len(source) == 1:
         return {}
@@ -169,8 +183,11 @@ def unknown_fields(message: Message) -> dict[str, Any]:
 
 
 def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
-    """The members that the store does not know and a model may read, with the position of the part
-    that they are counted with. Other parts than texts and calls are counted whole anyway."""
+    """Yield a message's unknown fields that a model may read, so that their tokens can be counted.
+
+    Each group of fields comes with the index of the part that is charged for it. Of the parts, only
+    text and tool calls are searched, because all others are counted in full anyway.
+    """
     parts = message["parts"]
     found = [
         (
@@ -193,11 +210,13 @@ _UNREAD = (
     *("cache_control", "prompt_cache", "citations", "annotations", "executed_tools", "phase"),
     *("caller", "bedrock", "__", *OPTIONS),
 )
-"""Beginnings of the names of members that are for the provider or the SDK, not for the model."""
+"""Name prefixes of fields that are meant for the provider or the SDK, so that no model reads
+them."""
 
 
 def sole_original(pieces: Sequence[Piece]) -> dict[str, Any] | None:
-    """The original of the pieces, if they are all of one message."""
+    """Return the client's original message if all pieces come from that one message, and it has the
+    request's format. Otherwise return None."""
     is_sole = len(pieces) == 1 or (pieces and are_of_one_message(pieces))
     return pieces[0].original if is_sole else None
 
@@ -206,23 +225,27 @@ def are_of_one_message(pieces: Sequence[Piece]) -> bool:
     return all(piece.message is pieces[0].message for piece in pieces)
 
 
-# --- seams --------------------------------------------------------------------------------------
+# --- boundaries ---------------------------------------------------------------------------------
 
 
 class CrossesBoundary(Exception):
-    """A message changes what is written for one before the seam."""
+    """Raised when a new message would change the output for messages that are already finalized."""
 
 
 class ChangesWindow(CrossesBoundary):
-    """The change may reach every earlier message, so an earlier seam does not help."""
+    """Raised when a new message may change the output for any earlier message. Retrying from an
+    earlier boundary does not help, so the whole window must be written again."""
 
 
 class Counts(msgspec.Struct, frozen=True, array_like=True):
-    """How often names have occurred, in 8 bytes each. A set of the call ids of one window would
-    take ten times as much, and would be copied at each seam."""
+    """An immutable multiset of strings that stores an 8-byte hash for each occurrence.
+
+    An ordinary set of a window's tool call ids would need ten times the memory, and would have to
+    be copied at each boundary.
+    """
 
     _buckets: tuple[bytes, ...] = ()
-    """Digests, by their first byte."""
+    """The concatenated hashes, divided into buckets by their first byte."""
 
     def __bool__(self) -> bool:
         return bool(self._buckets)
@@ -243,7 +266,8 @@ class Counts(msgspec.Struct, frozen=True, array_like=True):
         return Counts(tuple(buckets))
 
     def checksum(self) -> int:
-        """Equal for the same names in any order."""
+        """Return a checksum of the strings that does not depend on the order in which they were
+        added."""
         return sum(array("Q", b"".join(self._buckets))) % 2**64
 
     @property
@@ -259,41 +283,53 @@ def _digest(name: str) -> bytes:
 
 
 class LastTurn(NamedTuple):
-    """The last turn before a seam."""
+    """The speaker of the last turn before a boundary, and whether that turn has tool calls."""
 
     speaker: str = ""
-    """Empty at the beginning of a window."""
+    """The last turn's speaker; empty at the start of a window."""
     has_calls: bool = False
 
 
 class Boundary(msgspec.Struct, array_like=True):
-    """What the messages before a seam mean for those behind it. The steps get a copy, and move it
-    behind the messages that they write. Its values are replaced, never changed."""
+    """The facts about already written messages that are needed to write the messages after them.
+
+    Each run of the writer works on a shallow copy, and advances it past the messages that it
+    writes. So the values of the fields must be replaced, never mutated.
+    """
 
     has_begun: bool = False
-    """Whether a user or the model has spoken. That is so at every seam but the window's start."""
+    """Whether the user or the model has spoken. True at every boundary but the window's start."""
     is_firm: bool = True
-    """False if the end of the messages is written in this way only because nothing follows."""
+    """Whether the messages can be finalized here. False if another message could still change how
+    the last ones are written."""
     newest_seq: int = 0
+    """The highest sequence number among the messages so far."""
     has_unread_summary: bool = False
-    """Whether a provider's summary was replaced, which a newer one undoes."""
+    """Whether a provider's summary was replaced because the model cannot read it. A newer summary
+    undoes that replacement, so the window must then be written again."""
     turn: LastTurn = LastTurn()
+    """The last turn before the boundary."""
     template_turn: LastTurn = LastTurn()
-    """The same in the shape of a chat template."""
+    """The last turn before the boundary, after the turns were reshaped for a chat template."""
     ends_with: str = ""
-    """As in `ProviderWindow`."""
+    """The last speaker so far. `ProviderWindow.ends_with` lists the values."""
     calls: Counts = Counts()
-    """The ids that the calls came with."""
+    """The ids of all tool calls so far, before any renaming."""
     unanswered_calls: Counts = Counts()
+    """The ids of the tool calls that have no result, before any renaming."""
     running_calls: Mapping[str, tuple[str, str]] = {}
-    """Calls that take further results, by the id that they came with: id and name as sent."""
+    """The tool calls that are still running and accept further results. Maps each call's stored id
+    to the id and tool name in the request."""
     approvals: Counts = Counts()
+    """The ids of the AI SDK's requests for approval of a tool call."""
     role: str = ""
-    """Of the last element of the request, where the dialect needs it."""
+    """The role of the request's last message so far. Only the dialects that need it set it."""
     names: Counts = Counts()
-    """What the dialect may send once only, such as the ids of UI messages."""
+    """Names or ids that the dialect has used and must not repeat, such as the ids of UI
+    messages."""
     of_dialect: Any = None
-    """Other small facts, in a tuple of the dialect's own. After `Writer.restored` it is a list."""
+    """Any other small state that the dialect needs, usually a tuple. After `Writer.restored`, a
+    tuple has become a list."""
 
     @property
     def size_bytes(self) -> int:
@@ -302,16 +338,19 @@ class Boundary(msgspec.Struct, array_like=True):
 
 
 def find_boundaries(messages: Sequence[Message], last: int) -> Iterator[int]:
-    """Up to three positions in `[1, last]` before which a seam is likely to hold, latest first.
+    """Yield up to three indexes in `[1, last]`, latest first, before which the messages can
+    probably be finalized.
 
-    Most formats allow one where the model begins or ends to speak. Some allow one between two
-    messages of one side. There two messages must follow, because a call joins the text before it.
+    Most formats allow a boundary where the model starts or stops speaking. Some also allow one
+    between two messages of the same side. At least two messages must follow such a boundary,
+    because a tool call is merged with the text before it.
     """
     newest = list(accumulate([message["seq"] or 0 for message in messages[:last]], max))
     changes, has_tried_run = 0, False
     for position in range(last, 0, -1):
         before, after = messages[position - 1], messages[position]
-        # A late result stands before older messages, and is announced behind them.
+        # A late tool result is placed before older messages but announced after them, so no
+        # boundary may lie in between.
         if (after["seq"] or 0) <= newest[position - 1] or _is_result(after):
             continue
         if (before["role"] in _MODEL) != (after["role"] in _MODEL):
@@ -331,40 +370,46 @@ def _is_result(message: Message) -> bool:
     return message["role"] == "tool" or (bool(parts) and part_kind(parts[0]) == RESULT)
 
 
-# --- marks for the prompt cache -----------------------------------------------------------------
+# --- cache breakpoints --------------------------------------------------------------------------
 
 HELD_MESSAGES_MAX = 64
-"""A message with a mark is not settled until so many follow it, or enough newer marks."""
+"""A message with a cache breakpoint is not finalized until this many messages follow it, or until
+newer breakpoints have used up the limit."""
 
 
 class BreakpointBlock(NamedTuple):
-    """A block of a request that has marks."""
+    """A content block of a request that has at least one cache breakpoint."""
 
     breakpoints: int
     is_system: bool
     remove_breakpoints: Callable[[], None]
-    """Takes the marks from the request, and reports that."""
+    """Removes the block's breakpoints from the request, and reports that in `omitted`."""
 
 
 class Room(NamedTuple):
-    """How many marks the messages of a request may have."""
+    """The number of cache breakpoints that are available to a request's messages."""
 
     total: int
-    """Without those of the tools, and of the system prompt once that is settled."""
+    """The provider's limit, minus the breakpoints in the tools, and minus those in the system
+    prompt once it is finalized."""
     least: int = 0
+    """The number of breakpoints that the finalized messages have kept."""
     most: int = CACHE_BREAKPOINTS_MAX
-    """The settled messages stay as they are if later ones leave them `[least, most]`."""
+    """The finalized messages stay valid while later messages leave them between `least` and `most`
+    breakpoints, inclusive. With more, a removed breakpoint would have to come back."""
 
 
 def limit_breakpoints(
     room: Room, finalizing: Sequence[BreakpointBlock], rest: Sequence[BreakpointBlock]
 ) -> Room:
-    """Unmark the blocks that do not fit. Returns the room behind `finalizing`. Raises
-    `ChangesWindow` if a block that was settled earlier would lose or regain its marks.
+    """Remove the cache breakpoints that exceed the provider's limit.
 
-    This keeps the marks for the prompt cache within the provider's limit. An app marks its newest
-    message in each turn, and the marks stay in the history. A request keeps those of the system
-    prompt, and then the newest.
+    An app typically adds a breakpoint to its newest message in each turn, and these accumulate in
+    the history. A request keeps the system prompt's breakpoints first, and then the newest.
+
+    `finalizing` are the blocks that are being finalized, and `rest` the blocks after them. Returns
+    the `Room` after `finalizing`. Raises `ChangesWindow` if a block that was finalized earlier
+    would lose or regain its breakpoints.
     """
     system = _keep_newest(
         [each for each in (*finalizing, *rest) if each.is_system], room.total
@@ -378,7 +423,8 @@ def limit_breakpoints(
 
 
 def _keep_newest(blocks: Sequence[BreakpointBlock], total: int) -> Room:
-    """Keep the newest marks that fit. Returns the rooms that would keep the same."""
+    """Keep the newest breakpoints, up to `total`, and remove the others. The result's `least` and
+    `most` are the range of limits for which the same breakpoints would be kept."""
     kept, most = 0, CACHE_BREAKPOINTS_MAX
     for block in reversed(blocks):
         if kept + block.breakpoints <= total:
@@ -390,7 +436,8 @@ def _keep_newest(blocks: Sequence[BreakpointBlock], total: int) -> Room:
 
 
 def first_held(messages: Sequence[Message], room: Room) -> int:
-    """The position of the first message whose mark may soon give way; else their number."""
+    """Return the index of the first message that must not be finalized yet, because newer cache
+    breakpoints may soon displace its breakpoint. Returns `len(messages)` if there is none."""
     first, breakpoints = len(messages), 0
     for position in reversed(range(len(messages))[-HELD_MESSAGES_MAX:]):
         if breakpoints >= room.total:
@@ -411,7 +458,7 @@ def _count_breakpoints(part: Any) -> int:
 
 
 def count_controls(block: Any) -> int:
-    """The `cache_control` of one of Anthropic's blocks, and of those in it."""
+    """Count the `cache_control` fields in an Anthropic content block, including nested blocks."""
     if not isinstance(block, dict):
         return 0
     inner = block.get("content")

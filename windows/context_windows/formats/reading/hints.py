@@ -1,4 +1,4 @@
-"""Quick looks at a message as its SDK wrote it, without parsing or validating it."""
+"""Cheap checks on a message in its SDK's format, which neither parse nor validate it."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ _OPENAI_FIELDS = frozenset(
 
 
 def is_plain_text(message: dict[str, Any]) -> bool:
-    """Whether a message is a role and text, which several SDKs write alike."""
+    """Whether a message is only a role and text, and so is valid in the formats of several SDKs."""
     if "type" in message or "parts" in message or not _OPENAI_FIELDS.isdisjoint(message):
         return False
     content = message.get("content")
@@ -20,7 +20,8 @@ def is_plain_text(message: dict[str, Any]) -> bool:
 
 
 def call_ids(message: dict[str, Any]) -> tuple[set[str], set[str]]:
-    """The ids of a message's tool calls and of its results, for OpenAI and Anthropic."""
+    """Return the ids of an OpenAI or Anthropic message's tool calls, and the ids of the calls that
+    its tool results answer."""
     calls, content = message.get("tool_calls"), message.get("content")
     blocks = [*map(object_or_empty, content)] if isinstance(content, list) else []
     called = [object_or_empty(call).get("id") for call in calls] if isinstance(calls, list) else []

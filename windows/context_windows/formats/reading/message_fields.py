@@ -1,4 +1,5 @@
-"""The fields that a message is known to have in each format, to tell them from an app's own."""
+"""Lists the known message fields of each format, to distinguish them from an app's custom
+fields."""
 
 from typing import Any
 
@@ -7,7 +8,7 @@ from context_windows.formats.turns import RESPONSE_FIELDS
 
 CALL_FIELDS = ("tool_calls", "tool_call_id")
 STRUCTURED_FIELDS = ("tool_calls", "function_call", "parts", "metadata", "usage")
-"""Their values are lists or objects, never texts."""
+"""Message fields whose values are lists or objects, never strings."""
 
 _OF_ANTHROPIC = ("clear_at", "output_config")
 _FIELDS = {
@@ -15,7 +16,7 @@ _FIELDS = {
     "openai": {
         *("content", "name", "tool_calls", "tool_call_id", "function_call", "refusal", "audio"),
         *("annotations", "reasoning", "reasoning_content", "reasoning_details", "extra_content"),
-        *_OF_ANTHROPIC,  # Its messages with a plain text have OpenAI's shape.
+        *_OF_ANTHROPIC,  # Anthropic's plain text messages are detected as OpenAI's.
     },
     "openai-responses": {
         *("type", "content", "status", "phase", "object", "call_id", "name", "namespace", "caller"),
@@ -36,15 +37,15 @@ _FIELDS = {
         *("usage_metadata", "tool_call_chunks", "chunk_position"),
     },
 }
-"""The fields of a message in each format: the types of openai 3.72.0, anthropic 2.23.0 and
-langchain-core 1.9.5, and what `formats.dialects` reads of other providers."""
+"""The fields that a message can have in each format. The sources are the types of openai 3.72.0,
+anthropic 2.23.0 and langchain-core 1.9.5, and the fields that the dialects read for others."""
 
 KNOWN_FIELDS = frozenset[str]().union(
     *_FIELDS.values(),
     ("cache_control", "prefix", "partial", "images", "thinking_blocks", "provider_specific_fields"),
     ("tools", "parsed"),
 )
-"""Those of a message in any format, and what compatible servers and proxies add."""
+"""The message fields of all formats, plus the fields that compatible servers and proxies add."""
 
 _ITEM_FIELDS = frozenset(
     {
@@ -57,10 +58,11 @@ _ITEM_FIELDS = frozenset(
         *("video_id", "async_", "author", "recipient"),
     }
 )
-"""Further fields of the Responses API's items that are no messages (`ResponseInputItem`)."""
+"""Additional fields of the Responses API's items other than messages (`ResponseInputItem`)."""
 
 
 def format_fields(message: dict[str, Any], format: str) -> set[str]:
-    """The fields that such a message can have, without `role`, `id` and those of the store."""
+    """Return the fields that this kind of message can have in `format`, except for `role`, `id` and
+    the store's own fields."""
     is_item = format == "openai-responses" and message.get("type", "message") != "message"
     return _FIELDS[format] | _ITEM_FIELDS if is_item else _FIELDS[format]

@@ -1,5 +1,5 @@
-"""The formats by name, and a client's message in any of them: which format it has, what the store
-keeps of it, and which formats get it back as it came."""
+"""The registry of message formats. Detects the format of a client's message, converts the message
+for storage, and decides in which formats it can be returned unchanged."""
 
 import re
 from typing import Any, NamedTuple, Protocol
@@ -44,10 +44,10 @@ from context_windows.models.profiles import ModelProfile
 
 
 class Incoming(NamedTuple):
-    """A client's message, ready for the store.
+    """A client's message, parsed into the form that the store keeps.
 
-    `id` is the one that the SDK gave the message, if any. `source` is kept beside the message and
-    given back to `write_history`; it is not for the model and costs no tokens.
+    `id` is the id that the SDK gave the message, if any. `source` is stored with the message so
+    that `as_it_came` can rebuild the client's original; it is not itself sent to a model.
     """
 
     role: str
@@ -58,7 +58,7 @@ class Incoming(NamedTuple):
 
 
 class Dialect(Protocol):
-    """What each module in `dialects` has."""
+    """The functions that each module in `dialects` implements for its message format."""
 
     def parse_message(self, message: dict[str, Any], /) -> ParsedMessage: ...
 
@@ -82,25 +82,26 @@ DIALECTS: dict[str, Dialect] = {
     "langchain": langchain,
 }
 LISTS = {"openai-responses": "input", "gemini": "contents"}
-"""Where the messages are in a body, if not in `messages`."""
+"""The request field that holds the messages, for the formats in which it is not `messages`."""
 
 WITH_CONTENT = ("openai", "anthropic", "ai-sdk-model", "openai-responses")
-"""The formats in which a role and a text in `content` are a message."""
+"""The formats in which `{"role": …, "content": "some text"}` is a valid message."""
 
 PARTS = "parts"
-"""The store's own messages, which go in and out as they are."""
+"""The name of the store's native format, whose messages are read and written without conversion."""
 FORMATS = (*DIALECTS, PARTS)
 
 
 def find_dialect(format: str) -> Dialect:
+    """Return the module that implements a format. Raises `FormatError` for an unknown name."""
     if format not in DIALECTS:
         raise FormatError(f"format must be one of {', '.join(FORMATS)}.", "format")
     return DIALECTS[format]
 
 
 def read(message: Any, format: str | None = None) -> list[Incoming]:
-    """What the store keeps of a client's message; several for a list of them. Without a format the
-    shape tells it. Raises `FormatError`."""
+    """Parse a client's message, or a list of messages, into the form that the store keeps. Without
+    `format`, each message's format is detected. Raises `FormatError` for an invalid message."""
     return [_read(each, format) for each in (message if isinstance(message, list) else [message])]
 
 
@@ -128,11 +129,12 @@ def _read(message: Any, format: str | None) -> Incoming:
 
 
 _ID_OF_RESPONSE = re.compile(r"rs_[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""xAI gives all reasoning items of a response this one id, so it does not name a message."""
+"""Matches the id that xAI gives to all reasoning items of a response. Because the items share this
+id, it does not identify a message."""
 
 
 def _with_call_id(part: Part) -> Part:
-    """The part with a stand-in for a call's id that is empty."""
+    """Return the part with an empty tool call id replaced by the placeholder `NO_ID`."""
     for name in ("id" if part["type"] == "tool_use" else "tool_use_id", "toolCallId"):
         if part.get(name) == "":
             return {**part, name: NO_ID}
@@ -140,7 +142,7 @@ def _with_call_id(part: Part) -> Part:
 
 
 def _is_plain(message: Any) -> bool:
-    """Whether a message is a role and a text: most are, and need none of the steps below."""
+    """Whether a message is only a role and a string. Most messages are, so they get a fast path."""
     return (
         isinstance(message, dict)
         and len(message) == 2
@@ -150,7 +152,7 @@ def _is_plain(message: Any) -> bool:
 
 
 def _metadata(given: dict[str, Any]) -> dict[str, Any]:
-    """The message's own metadata, with the model that wrote it if its answer names it."""
+    """Return a message's metadata, plus `model` if the message names the model that wrote it."""
     metadata = given.get("metadata")
     metadata = dict(metadata) if isinstance(metadata, dict) else {}
     facts = object_or_empty(given.get("response_metadata"))
@@ -159,19 +161,24 @@ def _metadata(given: dict[str, Any]) -> dict[str, Any]:
 
 
 def as_it_came(message: Message) -> dict[str, Any]:
-    """A message with a `source` as its client wrote it, in the format that the source names."""
+    """Rebuild a stored message as its client sent it, in the client's format. The message must have
+    a `source` field."""
     return rebuild_original(message, DIALECTS[message["source"]["format"]].build_message)
 
 
 def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
-    """What a model gets of a message beyond its parts, to be counted with them: the position of a
-    part, what is sent, and what of the part that stands for. These are the members that the store
-    does not know, and arguments that are not spelled as compact JSON."""
+    """Return the content that a model receives in addition to a message's parts, for token
+    counting.
+
+    That content is unknown fields, and tool arguments that are not written as compact JSON. Each
+    tuple has the index of the part to charge, the content, and the already counted text that the
+    content replaces ("" if none).
+    """
     source = message.get("source")
-    if source is None or source["format"] == "ai-sdk":  # Its SDK sends only what it knows.
+    if source is None or source["format"] == "ai-sdk":  # The AI SDK drops unknown fields.
         return []
     if len(source) == 1 and max(map(len, message["parts"]), default=0) <= 2:
-        return []  # Most messages are a plain text.
+        return []  # Most messages are plain text.
     found: list[tuple[int, Any, str]] = [(*each, "") for each in counted_fields(message)]
     if source["format"] in ("openai", "openai-responses") and len(source) > 1:
         original = as_it_came(message)
@@ -186,8 +193,8 @@ def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
 
 
 def has_source(message: Message) -> bool:
-    """Whether the message's `source` gives the message that has these parts. One that does not
-    would make `write_history` fail."""
+    """Whether a message's `source` field is consistent with its parts: rebuilding the original and
+    parsing it again gives the same message. An inconsistent `source` would make reads fail."""
     source = message["source"]
     format = source.get("format")
     try:
@@ -198,19 +205,25 @@ def has_source(message: Message) -> bool:
 
 
 def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
-    """A stored message with other metadata. In an SDK's format it has them only if it is a UI
-    message, or has such members of the store already: providers refuse them."""
+    """Return a copy of a stored message with new metadata.
+
+    In an SDK's format, the metadata appears only if the message is an AI SDK UI message or already
+    had a `metadata` field, because providers reject that field.
+    """
     changed = {**message, "metadata": metadata}
     if (source := message.get("source")) is not None:
         changed["source"] = with_source_metadata(source, metadata, source["format"] == "ai-sdk")
     elif _is_text(message) and not (message["metadata"] or message.get("id")):
-        changed["source"] = {"format": "openai"}  # It came as a role and a text.
+        changed["source"] = {"format": "openai"}  # The client sent only a role and a string.
     return changed
 
 
 def sent_original(format: str, model: ModelProfile, message: Message) -> dict[str, Any] | None:
-    """The message as it came, if that was in this format or in a shape that is the same in both.
-    A request has no use for ids and metadata."""
+    """Return the client's original message if it can be used in a request in `format`; else None.
+
+    It can be used if it arrived in that format, or is plain text that both formats write alike.
+    Unlike `shown_original`, this does not add the id and metadata, which a request does not need.
+    """
     source = message.get("source")
     is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
     if is_bare and format in WITH_CONTENT and _is_text(message):
@@ -241,8 +254,12 @@ def _has_only_accepted_text(message: Message, format: str, model: ModelProfile) 
 
 
 def shown_original(message: Message, format: str) -> dict[str, Any] | None:
-    """The message as it came, if it came in this format or in a shape that is the same in both.
-    A history has its id and metadata too."""
+    """Return the client's original message if a history in `format` can show it unchanged; else
+    None.
+
+    That is possible if it arrived in that format, or is plain text that both formats write alike.
+    Unlike `sent_original`, the result includes the message's id and metadata.
+    """
     source = message.get("source")
     if source is None:
         if format in WITH_CONTENT and _is_text(message):
@@ -263,6 +280,7 @@ def shown_original(message: Message, format: str) -> dict[str, Any] | None:
 
 
 def _is_text(message: Message) -> bool:
+    """Whether a stored message is one text part without extra fields, and has a standard role."""
     parts = message["parts"]
     return (
         len(parts) == 1
@@ -273,7 +291,7 @@ def _is_text(message: Message) -> bool:
 
 
 def _is_text_alone(original: dict[str, Any], *formats: str) -> bool:
-    """Whether a message has only a role and text, which these formats write alike."""
+    """Whether a message has only a role and text, in a shape that is valid in all of `formats`."""
     if original.keys() != {"role", "content"}:
         return False
     if original["role"] not in ("user", "assistant", "system", "developer"):
@@ -282,7 +300,7 @@ def _is_text_alone(original: dict[str, Any], *formats: str) -> bool:
     if not isinstance(content, list) or "openai-responses" in formats:
         return isinstance(content, str)
     known = {"type", "text"}
-    if "ai-sdk-model" not in formats:  # Gateways take it in OpenAI's messages too.
+    if "ai-sdk-model" not in formats:  # Gateways also accept this field in OpenAI's messages.
         known.add("cache_control")
     return all(block.get("type") == "text" and block.keys() <= known for block in content)
 
@@ -298,8 +316,8 @@ _RESPONSES_ITEMS = frozenset(
     }
 )
 
-# What a part of Gemini can hold (google-genai 3.10.0, `types.Part`), as the API and as Python
-# write it.
+# The fields of a Gemini part (google-genai 3.10.0, `types.Part`), as the HTTP API and the Python
+# SDK spell them.
 _GEMINI_FIELDS = frozenset(
     {
         "text", "thoughtSignature", "thought_signature",
@@ -310,7 +328,7 @@ _GEMINI_FIELDS = frozenset(
     }
 )  # fmt: skip
 
-# The members that name a block of Bedrock (botocore 1.45.8, `ContentBlock`).
+# The fields that identify a Bedrock content block (botocore 1.45.8, `ContentBlock`).
 _BEDROCK_FIELDS = frozenset(
     {
         "text", "image", "document", "video", "audio", "toolUse", "toolResult", "guardContent",
@@ -319,7 +337,7 @@ _BEDROCK_FIELDS = frozenset(
     }
 )  # fmt: skip
 
-# Types of content that only one format has.
+# Content types that exist in only one format, with the name of that format.
 _CONTENT = {
     **dict.fromkeys(("image_url", "input_audio", "refusal"), "openai"),
     **dict.fromkeys(("document_url", "video_url", "audio_url"), "openai"),
@@ -336,13 +354,15 @@ _OPENAI_FIELDS = frozenset(
     {"tool_calls", "tool_call_id", "name", "reasoning", "reasoning_content", "reasoning_details"}
 )
 _ANTHROPIC_TEXT_FIELDS = frozenset({"cache_control", "citations"})
-"""What Anthropic's texts can have."""
+"""Fields of a text block that suggest Anthropic's format."""
 
 
 def recognise(message: Any) -> str:
-    """The format of a client's message, by its shape. Raises `FormatError` if it has the shape of
-    none. A shape that several formats share means the same in all of them, and gets the first
-    one's name."""
+    """Detect the format of a client's message from its structure, and return the format's name.
+
+    A message that is valid in several formats means the same in all of them, so the first match is
+    returned. Raises `FormatError` if the message matches no format.
+    """
     if not isinstance(message, dict):
         raise FormatError("A message must be an object.")
     kind = message.get("type")
@@ -353,7 +373,7 @@ def recognise(message: Any) -> str:
     if isinstance(kind, str) and (format := _by_type(message, kind)):
         return format
     if message.get("role", "") is None and "refusal" in message:
-        return "openai"  # Its stream helper leaves the role null if no chunk had one.
+        return "openai"  # OpenAI's stream helper leaves the role null if no chunk had one.
     if not isinstance(message.get("role"), str):
         raise FormatError(
             "The message has no role. Give a message of OpenAI, Anthropic, Gemini, Bedrock, the"
@@ -384,6 +404,7 @@ def _by_type(message: dict[str, Any], kind: str) -> str | None:
 
 
 def _by_parts(parts: list[Any], has_id: bool) -> str:
+    """The format of a message with a `parts` list: Gemini's, the AI SDK's or the store's own."""
     is_ui_message = has_id
     for part in parts:
         if not isinstance(part, dict):
@@ -411,7 +432,7 @@ def _by_content(message: dict[str, Any]) -> str:
             return format
     if message.get("type") == "message" and "stop_reason" in message:
         return "anthropic"
-    # Gateways take OpenAI's parts with `cache_control` too, so all other parts count first.
+    # Gateways also accept `cache_control` in OpenAI's parts, so this is the weakest evidence.
     if any(
         isinstance(part, dict) and not _ANTHROPIC_TEXT_FIELDS.isdisjoint(part) for part in content
     ):

@@ -1,8 +1,7 @@
-"""Reads what a provider counted for a request, from the usage in its answer.
+"""Reads token counts from the usage object in a provider's response.
 
-Providers differ in what their counts include. `read_usage` gives them one meaning, that of
-OpenTelemetry's conventions for generative AI: the input includes the cache, and the output includes
-the reasoning.
+Providers differ in what their counts include. `read_usage` normalizes the counts to OpenTelemetry's
+conventions for generative AI: input includes cached tokens, and output includes reasoning.
 """
 
 from collections.abc import Mapping
@@ -13,7 +12,7 @@ import msgspec
 from context_windows.messages.shapes import FormatError, object_or_empty
 
 INPUT_FIELDS: dict[str, tuple[str, ...]] = {
-    # OpenAI Chat Completions and its followers. Gateways repeat Anthropic's fields beside it.
+    # OpenAI Chat Completions and compatible APIs. Gateways may also repeat Anthropic's fields.
     "prompt_tokens": (),
     "prompt_token_count": (),  # Gemini
     "promptTokenCount": (),  # Gemini over HTTP
@@ -22,7 +21,8 @@ INPUT_FIELDS: dict[str, tuple[str, ...]] = {
     # Anthropic; OpenAI Responses, LangChain
     "input_tokens": ("cache_creation_input_tokens", "cache_read_input_tokens"),
 }
-"""The fields with the tokens of the request, and those of the cache that each leaves out."""
+"""Maps each provider's field for input tokens to the cache fields that must be added to it to get
+the size of the whole request."""
 
 HOSTED_TOOL_FIELDS = (
     "server_tool_use",  # Anthropic
@@ -33,18 +33,19 @@ HOSTED_TOOL_FIELDS = (
     *("num_search_queries", "citation_tokens"),  # Perplexity
     *("connector_tokens", "connectors"),  # Mistral
 )
-"""Fields with a number above 0 if the provider ran a tool."""
+"""Usage fields that contain a positive count if the provider itself ran a tool, such as web
+search."""
 
 
 _FURTHER_INPUT = ("tool_use_prompt_token_count", "toolUsePromptTokenCount")
-"""Gemini's results of the tools that it ran."""
+"""Gemini's fields for the results of tools that it ran, which its input count excludes."""
 
 _OUTPUT = (
     *("completion_tokens", "output_tokens", "outputTokens", "eval_count"),
     *("candidates_token_count", "candidatesTokenCount"),
 )
 _FURTHER_OUTPUT = ("thoughts_token_count", "thoughtsTokenCount")
-"""Gemini's reasoning."""
+"""Gemini's fields for reasoning tokens, which its output count excludes."""
 
 _CACHE_READ = (
     "cache_read_tokens",  # the store; Pydantic AI
@@ -66,7 +67,7 @@ _CACHE_WRITE = (
 _CACHE_WRITE_BY_LIFETIME = tuple(
     f"input_token_details.ephemeral_{lifetime}_input_tokens" for lifetime in ("5m", "1h")
 )
-"""LangChain's package for Anthropic has these in place of `cache_creation`."""
+"""The fields that LangChain's Anthropic package reports instead of `cache_creation`."""
 
 _REASONING = (
     *("reasoning_tokens", "details.reasoning_tokens"),
@@ -80,25 +81,26 @@ _REASONING = (
 
 
 class Usage(NamedTuple):
-    """The tokens of one response."""
+    """The token counts of one model response, with the same meaning for every provider."""
 
     input: int
-    """With `cache_read` and `cache_write`."""
+    """All input tokens, including `cache_read` and `cache_write`."""
     output: int
-    """With `reasoning`."""
+    """All output tokens, including `reasoning`."""
     cache_read: int
     cache_write: int
     reasoning: int
 
 
 def read_usage(usage: Mapping[str, Any]) -> Usage:
-    """The counts in the usage of any SDK. One that is missing or is no count is 0."""
+    """Read the token counts from any SDK's usage object. A missing or invalid count is read as
+    0."""
     name = next((name for name in INPUT_FIELDS if usage.get(name) is not None), "")
     input_count = sum(_count(usage, each) for each in (name, *INPUT_FIELDS.get(name, ())))
     input_count += _count(usage, *_FURTHER_INPUT)
     output_count = _count(usage, *_OUTPUT) + _count(usage, *_FURTHER_OUTPUT)
     if name == "prompt_tokens":
-        # With xAI, and with Gemini behind this API, only the total includes the reasoning.
+        # For xAI and Gemini's OpenAI-compatible API, only the total includes reasoning tokens.
         output_count = max(output_count, _count(usage, "total_tokens") - input_count)
     by_lifetime = sum(_count(usage, path) for path in _CACHE_WRITE_BY_LIFETIME)
     cached = _count(usage, *_CACHE_READ), _count(usage, *_CACHE_WRITE) or by_lifetime
@@ -112,7 +114,7 @@ def read_usage(usage: Mapping[str, Any]) -> Usage:
 
 
 def _count(usage: Mapping[str, Any], *paths: str) -> int:
-    """The first count above 0 at one of the paths; 0 if there is none."""
+    """Return the first positive count found at one of the dotted `paths`, or 0."""
     for path in paths:
         outer, _, inner = path.partition(".")
         value = object_or_empty(usage.get(outer)).get(inner) if inner else usage.get(outer)
@@ -122,7 +124,8 @@ def _count(usage: Mapping[str, Any], *paths: str) -> int:
 
 
 def input_tokens(usage: Mapping[str, Any]) -> int:
-    """The tokens of the request. Raises `FormatError`."""
+    """Return the number of input tokens in a usage object, including cached tokens. Raises
+    `FormatError` if that count is missing or invalid."""
     for name, cache_fields in INPUT_FIELDS.items():
         if usage.get(name) is not None:
             counts = [usage[name], *(usage.get(field) or 0 for field in cache_fields)]
@@ -133,8 +136,9 @@ def input_tokens(usage: Mapping[str, Any]) -> int:
 
 
 def is_summed(usage: Mapping[str, Any]) -> bool:
-    """Whether the usage says that the model read more than the request, or read it more than once:
-    the provider ran a tool or compacted, or an agent framework added up its requests."""
+    """Whether the usage covers more than one pass over the request, so that its input count is not
+    the request's size. That happens if the provider ran a tool or compacted the input, or if an
+    agent framework added up several requests."""
     iterations, requests = usage.get("iterations"), usage.get("requests")
     if isinstance(iterations, list) and len(iterations) > 1:
         return True
@@ -152,24 +156,28 @@ def _has_count(value: Any) -> bool:
 
 
 COUNT_MAX: Final = 1_000_000_000
-"""Maximum of each count of one message. The sum over a whole history then fits in 63 bits."""
+"""The maximum for each token count of one message. The sum over a history then fits in 63 bits."""
 
 
 MODEL_CHARACTERS_MAX: Final = 256
+"""The length to which a model's name is truncated in `TokenUsage`."""
 
 
 UNKNOWN_MODEL: Final = "unknown"
+"""The model name under which usage is recorded if no model is named."""
 
 
 class TokenUsage(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The counts of one response, or a sum of them. They mean the same for every provider."""
+    """A model's token counts for one response, or summed over several responses. The counts have
+    the same meaning for every provider."""
 
     model: str
-    """Empty until the message is prepared, if the client did not name it."""
+    """The model's name. If the client gave none, it is empty until the message is prepared for
+    storage."""
     input_tokens: int = 0
-    """All that the model read, with the tokens of the cache."""
+    """All tokens that the model read, including cached tokens."""
     output_tokens: int = 0
-    """All that it wrote, with its reasoning."""
+    """All tokens that the model wrote, including reasoning."""
     cache_read_tokens: int = 0
     cache_write_tokens: int = 0
     reasoning_tokens: int = 0
@@ -179,5 +187,5 @@ class TokenUsage(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return msgspec.structs.astuple(self)[1:]
 
     def as_json(self) -> bytes:
-        """The `usage` of a stored message."""
+        """Encode the counts as the JSON of a stored message's `usage` field."""
         return msgspec.json.encode(msgspec.structs.asdict(self))

@@ -1,1 +1,1 @@
-"""What a provider or a model accepts in a request: its shape, its files and its tools."""
+"""Rules for what a provider or model accepts in a request: message order, files and tools."""

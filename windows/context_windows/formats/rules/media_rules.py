@@ -1,13 +1,12 @@
-"""Which files a request can have: by model, by provider and by format.
+"""Decides which files a request can contain, depending on the model, the provider and the format.
 
-The kinds that a model reads are in its profile. An unknown model gets all that the format can
-carry: a provider's error shows at once what is wrong, but a model that answers without the picture
-does not.
+A model's profile lists the kinds of media that it reads. An unknown model gets every file that the
+format can carry: a provider's error shows the problem at once, whereas an answer written without
+the picture hides it.
 
-Bedrock's limits are from `Message.content` in botocore 1.45.8.
-
-Documents: Gemini's error for Word is in googleapis/python-genai#829. Mistral's types are from an
-error in mistralai/client-python#217, and its shape is `DocumentURLChunk` of mistralai 3.14.0.
+Sources: Bedrock's limits are from `Message.content` in botocore 1.45.8. Gemini's error for Word
+documents is in googleapis/python-genai#829. Mistral's document types are from an error in
+mistralai/client-python#217, and their shape is `DocumentURLChunk` of mistralai 3.14.0.
 """
 
 import re
@@ -52,11 +51,11 @@ BEDROCK = MediaLimits(
     document_bytes=6 * MB,
     file_bytes=22 * MB,
 )
-"""The limits of the Converse API, which apply in addition to the model's own."""
+"""The media limits of Bedrock's Converse API, which apply in addition to the model's own limits."""
 
 
 class Load(NamedTuple):
-    """What files add to a request."""
+    """The amounts that one or more files count toward a request's media limits."""
 
     images: int = 0
     large_images: int = 0
@@ -64,7 +63,7 @@ class Load(NamedTuple):
     pages: int = 0
     file_bytes: int = 0
     side_px: int = 0
-    """Has a meaning for a single file only."""
+    """The longer side of an image, in pixels. Meaningful only for a single file, not for a sum."""
 
     def plus(self, other: "Load", times: int = 1) -> "Load":
         return Load(*(first + times * second for first, second in zip(self, other, strict=True)))
@@ -77,7 +76,7 @@ _PROVIDERS: dict[str, Provider] = {
     "openai": "openai",
     "openai-responses": "openai",
 }
-"""To whom an app of this format uploads its files."""
+"""The provider to which an app that uses each format uploads its files."""
 _STORES: dict[str, Provider] = {
     "gs://": "google",
     "https://generativelanguage.googleapis.com/": "google",
@@ -85,7 +84,7 @@ _STORES: dict[str, Provider] = {
 }
 _GOOGLE_IMAGES = IMAGE_TYPES | {"image/heic", "image/heif"}
 _NOT_FOR_GOOGLE = ("application/vnd.", "application/msword", "application/epub", "application/zip")
-"""Beginnings of media types: those of office programs, and archives."""
+"""Prefixes of the media types that Gemini rejects: office documents and archives."""
 _MISTRAL_DOCUMENTS = (
     *(PDF, "", "application/epub+zip", "application/vnd.oasis.opendocument.text"),
     "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
@@ -97,23 +96,25 @@ _ENDINGS = {
     **{name: f"video/{name}" for name in ("mp4", "webm", "mov")},
     "svg": "image/svg+xml",
 }
-"""The types that some models refuse, for a URL whose part states none."""
+"""Media types by file extension, for a URL without a declared type. Lists only the types that some
+models reject."""
 _KINDS = {"image": "images", "audio": "sound", "video": "video", "file": "documents"}
 
 
 def expiry_s(url: str) -> float:
-    """When a signed URL says that it expires, in Unix seconds; infinite if it does not say."""
+    """Return the expiry time that a signed URL states, in Unix seconds, or infinity if it has
+    none."""
     pairs = parse_qsl(url.partition("?")[2][:QUERY_CHARS_MAX])
     query = {_VENDOR.sub("", name.lower()): value for name, value in pairs}
     with suppress(KeyError, ValueError, TypeError, OverflowError, RecursionError, DecodeError):
-        if "signature" in query:  # S3, CloudFront, Google Cloud Storage and their followers
+        if "signature" in query:  # S3, CloudFront, Google Cloud Storage and compatible stores
             start = unix_s(query["date"]) if "date" in query else 0
             return start + int(query["expires"])
-        if "sig" in query:  # Azure, which has the images of DALL·E
+        if "sig" in query:  # Azure, which hosts DALL·E's images
             return unix_s(query["se"])
         if "hm" in query:  # Discord
             return int(query["ex"], 16)
-        claims = query["token"].partition(".")[2].partition(".")[0]  # a JWT, as Supabase has it
+        claims = query["token"].partition(".")[2].partition(".")[0]  # a JWT, as Supabase uses
         return float(object_or_empty(json.decode(urlsafe_b64decode(claims + "==")))["exp"])
     return inf
 
@@ -123,7 +124,8 @@ _VENDOR = re.compile("^x-[a-z]+-")
 
 
 def unix_s(time: str | datetime) -> float:
-    """The Unix seconds of a time, by default in UTC. Raises `ValueError` unless it is ISO 8601."""
+    """Convert a time to Unix seconds, assuming UTC if it has no time zone. Raises `ValueError` for
+    a string that is not ISO 8601."""
     moment = datetime.fromisoformat(time) if isinstance(time, str) else time
     return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
 
@@ -148,14 +150,14 @@ def _is_pdf(media: Media) -> bool:
 
 
 class MediaRules:
-    """Decides about the files of one request."""
+    """Decides which files one request can contain, and checks them against the size limits."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
         self._format, self._model, self._rules = target.format, target.model, target.rules
         self._is_google = target.format == "gemini" or target.model.provider == "google"
         self._is_named = bool(target.model.name) or target.format in _PROVIDERS
-        """Whether the model or the format shows who gets the request."""
+        """Whether the request's recipient is known, from the model's name or from the format."""
         self._limits = self._request_limits()
         self._amounts = self._limited_amounts()
 
@@ -177,7 +179,11 @@ class MediaRules:
         return limits
 
     def _limited_amounts(self) -> dict[Reason, tuple[float, Callable[[Load, Load], int]]]:
-        """By reason: a limit, and how much of it a load takes in a request with another one."""
+        """Return the limits on a whole request, keyed by the reason to report if one is exceeded.
+
+        Each limit comes with a function `(load, total)`, which returns how much of the limit `load`
+        uses in a request whose files add up to `total`.
+        """
         limits = self._limits
         amounts: dict[str, tuple[float, Callable[[Load, Load], int]]] = {
             "images": (limits.images, lambda load, _: load.images),
@@ -196,7 +202,8 @@ class MediaRules:
         }
 
     def why_not(self, piece: Piece, media: Media, is_result: bool) -> Reason | None:
-        """Why the model cannot get a file of this kind, from this speaker or from this place."""
+        """Return why the model cannot receive a file, given its type, sender and location; None if
+        it can. `is_result` is true for a file in a tool result. `why_unfit` checks the size."""
         kinds = self._model.media
         if media.url and (not media.mime or "*" in media.mime):
             media = _typed_by_extension(media)
@@ -216,7 +223,8 @@ class MediaRules:
         return None
 
     def _is_native(self, piece: Piece) -> bool:
-        """Whether the piece came in the format of the request, which is one provider's."""
+        """Whether the piece arrived in the request's format, and that format is a provider's own
+        instead of a framework's."""
         return source_format(piece.message) == self._format and self._format in _PROVIDERS
 
     def _takes_from_speaker(self, piece: Piece, media: Media) -> bool:
@@ -231,7 +239,8 @@ class MediaRules:
         )
 
     def _can_load(self, piece: Piece, media: Media, is_result: bool) -> bool:
-        """A file that was uploaded stays with its provider."""
+        """Whether the model's provider can fetch the file. An uploaded file is available only to
+        the provider that stores it."""
         owner = _storing_provider(piece, media)
         if owner == "amazon" and self._model.provider == "anthropic":
             return self._is_native(piece) and is_result and media.kind == "file"
@@ -256,13 +265,15 @@ class MediaRules:
         return (is_unchanged and self._trusts(media)) or self._carries(media)
 
     def _trusts(self, media: Media) -> bool:
-        """Whether a file goes back in its format although no other one would be written so."""
+        """Whether a file that arrived in the request's format may be sent unchanged, even if the
+        same file would be dropped when converting from another format."""
         if self._format == "openai" and media.kind == "file" and media.data:
             return self._model.media is None or media.mime == PDF
         return self._format != "anthropic"
 
     def _carries(self, media: Media) -> bool:
-        """Whether the format has a place for a file from another one."""
+        """Whether the request's format can represent this file when it comes from another
+        format."""
         kind, mime = media.kind, media.mime
         match self._format:
             case "openai":
@@ -300,7 +311,8 @@ class MediaRules:
         return not is_document or _is_pdf(media) or self._is_google or not self._model.name
 
     def keeps_text(self, piece: Piece, media: Media) -> bool:
-        """Whether a file of text stays a file. Most providers take none."""
+        """Whether a text file is sent as a file, instead of as plain text. Most providers accept no
+        text files."""
         if self._is_google and self._format != "openai":
             return True
         kinds = self._model.media
@@ -308,18 +320,20 @@ class MediaRules:
         return is_read and self._is_native(piece) and self._trusts(media)
 
     def has_documents(self, piece: Piece) -> bool:
-        """Whether the request takes Claude's or Bedrock's document of text as it is."""
+        """Whether a Claude or Bedrock `document` block that contains text can be sent unchanged."""
         if self._format == "langchain" and source_format(piece.message) == "langchain":
             return self._target.may_be_from("anthropic")
         return self._format == "anthropic" or (self._format == "bedrock" and self._is_native(piece))
 
     def is_lost(self, piece: Piece) -> bool:
-        """Whether a file whose content was not found is of no use. In a provider's own format it
-        may have a newer kind of source."""
+        """Whether a file part in which no data, URL or id was found must be dropped. A part in the
+        provider's own format is usually kept, because it may use a kind of source that is new."""
         is_text = object_or_empty(piece.part.get("source")).get("type") in ("text", "content")
         return not is_text and (not self._is_native(piece) or "transcript" in piece.part)
 
     def load(self, media: Media, measure: Callable[[Media], int]) -> Load:
+        """Return how much a file counts toward the limits. `measure` returns an image's longer side
+        in pixels, or a PDF's number of pages."""
         limits, size = self._limits, base64_chars(media.data)
         if media.kind == "image":
             side = measure(media) if media.data and limits.side_px != inf else 0
@@ -329,7 +343,7 @@ class MediaRules:
         return Load(documents=1 if media.kind == "file" else 0, pages=pages, file_bytes=size)
 
     def why_unfit(self, media: Media, load: Load) -> Reason | None:
-        """Why a single file is too large, or cannot be opened."""
+        """Return why a single file is too large or cannot be opened; None if it is acceptable."""
         limits = self._limits
         if load.pages == UNREADABLE:
             return Reason("media_unreadable", "the file is no PDF, is cut off, or needs a password")
@@ -343,11 +357,12 @@ class MediaRules:
         return None
 
     def excess(self, load: Load) -> Reason | None:
-        """Why files are too many for a request."""
+        """Return the reason for the first request limit that `load` exceeds, or None."""
         amounts = self._amounts.items()
         return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), None)
 
     def relieves(self, excess: Reason, total: Load, file: Load, share: float) -> bool:
-        """Whether leaving out a file brings a request nearer to a share of the exceeded limit."""
+        """Whether dropping `file` helps to bring the request's `total` down to the fraction `share`
+        of the limit that `excess` names."""
         limit, amount = self._amounts[excess]
         return amount(total, total) > share * limit and amount(file, total) > 0

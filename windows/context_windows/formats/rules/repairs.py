@@ -1,7 +1,7 @@
-"""Repairs of tools and blocks that Claude's types allow, but that its API refuses.
+"""Repairs tool definitions and content blocks that Anthropic's types allow but its API rejects.
 
-Each stays in the history, so it would fail every later request. The rules are from the API's error
-messages in public reports.
+Such content stays in the history, so without a repair it would make every later request fail. The
+rules come from the API's error messages, as quoted in public bug reports.
 """
 
 from typing import Any
@@ -14,7 +14,7 @@ from context_windows.messages.shapes import Part, compact, object_or_empty
 _MCP_FIELDS = ("id", "annotations", "meta", "_meta")
 _BREAKPOINT_FIELDS = ("cache_control", "cacheControl", "cachePoint")
 _HOLDERS = ("content", "tool_references", "providerOptions", "providerMetadata", "anthropic")
-"""The members of a block in which further blocks or marks stand."""
+"""The fields of a content block that can contain nested blocks or cache breakpoints."""
 _UNIONS = ("anyOf", "oneOf", "allOf")
 _UNION_DEPTH_MAX = 16
 _SCHEMA_HOLDERS = (
@@ -24,17 +24,22 @@ _SCHEMA_HOLDERS = (
 
 
 class Repairs(msgspec.Struct):
-    """Repairs the tools and blocks of a request, in their order. A copy goes on by itself."""
+    """Repairs the tool definitions and content blocks of a request to Claude. It keeps state, so
+    they must be passed in the request's order. A shallow copy is independent of the original."""
 
     tool_names: frozenset[str] | None = None
-    """Of the tools in the request; None if they are not all known."""
+    """The names of the request's tools; None if they are not all known."""
     added_names: frozenset[str] = frozenset()
-    """Of those that messages have defined."""
+    """The names of the tools that messages have defined so far."""
     has_short_mark: bool = False
+    """Whether a cache breakpoint with a lifetime of five minutes has occurred so far."""
 
     def repaired(self, block: Any, is_anthropics: bool, reasons: list[Reason]) -> Any:
-        """The block as Claude takes it; None if nothing of it is left. `is_anthropics`: it is sent
-        in Anthropic's format, with all its members. Adds to `reasons` for each change."""
+        """Return the block in a form that Claude accepts, or None if it must be dropped.
+
+        Appends to `reasons` for each change. `is_anthropics` is true if the block is sent in
+        Anthropic's format with all its fields; otherwise only cache breakpoints are repaired.
+        """
         if isinstance(block, list):
             items = [self.repaired(each, is_anthropics, reasons) for each in block]
             return [new for new, old in zip(items, block, strict=True) if new or not old]
@@ -67,6 +72,8 @@ class Repairs(msgspec.Struct):
                 block[name] = {**control, "ttl": "5m"}
 
     def _references_missing_tool(self, block: Part) -> bool:
+        """Whether the block refers to a tool that is not defined. Also records a tool that the
+        block itself defines."""
         if self.tool_names is None:
             return False
         tool = object_or_empty(block.get("tool")) or block  # `tool_addition`, `tool_removal`
@@ -86,8 +93,8 @@ def _remove_mcp_fields(block: Part, reasons: list[Reason]) -> None:
 
 
 def without_top_union(value: Any) -> Any:
-    """A tool whose schema has no `anyOf`, `oneOf` or `allOf` at its top, but the properties of all
-    branches. OpenAI refuses these too."""
+    """Return a tool definition without `anyOf`, `oneOf` or `allOf` at the top of its schema, which
+    Claude and OpenAI reject. The union becomes one object with the properties of all branches."""
     if not isinstance(value, dict):
         return [without_top_union(each) for each in value] if isinstance(value, list) else value
     if value.keys().isdisjoint(_UNIONS):
@@ -103,16 +110,17 @@ def without_top_union(value: Any) -> Any:
 
 
 class _Merger(msgspec.Struct):
-    """Collects the properties of a schema's branches, and of theirs."""
+    """Collects the properties of all branches of a JSON Schema union, including nested unions."""
 
     definitions: Part
     variants: dict[str, dict[str, Any]] = {}
-    """The different schemas of each property, by their JSON."""
+    """The distinct schemas found for each property, keyed by their JSON text."""
     _required: dict[int, set[str]] = {}
-    """By the `id` of a branch. Each is read once, as definitions may refer to each other."""
+    """The required properties of each visited branch, keyed by the branch's `id()`. Each branch is
+    visited once, because definitions may refer to each other."""
 
     def add(self, schema: Part, depth: int) -> set[str]:
-        """Returns the properties that every value of the schema has."""
+        """Collect a schema's properties, and return the names that every valid value must have."""
         if id(schema) in self._required or depth > _UNION_DEPTH_MAX:
             return self._required.get(id(schema), set())
         given = schema.get("required")

@@ -1,11 +1,12 @@
-"""The rules that a request must follow: those of its format, combined with those of its model.
+"""The rules that a request must follow, combined from the rules of its format and of its model.
 
-Sources, read on 2026-12-18. By a package that checks it: mistral-common 1.13.1
-(`protocol/instruct/validator.py`), google-genai 3.10.0 (`chats.py`), ai 7.1.5
-(`validate-model-messages.ts`), types of openai 3.72.0 and anthropic 2.23.0. By documentation:
-platform.claude.com "preserved-thinking", "mid-conversation-system-messages" and
-"make-tool-calls-async", ai.google.dev "thought-signatures", api-docs.deepseek.com "thinking_mode".
-By running them: the chat templates of open models (`make bench NAME=templates`).
+Sources, read on 2026-12-18:
+- Validation code and types: mistral-common 1.13.1 (`protocol/instruct/validator.py`), google-genai
+  3.10.0 (`chats.py`), ai 7.1.5 (`validate-model-messages.ts`), openai 3.72.0 and anthropic 2.23.0.
+- Documentation: platform.claude.com "preserved-thinking", "mid-conversation-system-messages" and
+  "make-tool-calls-async", ai.google.dev "thought-signatures", api-docs.deepseek.com
+  "thinking_mode".
+- Experiments: running the chat templates of open models (`make bench NAME=templates`).
 """
 
 import re
@@ -23,32 +24,36 @@ from context_windows.models.catalog import NO_MODEL, Model, model_profile, profi
 from context_windows.models.profiles import CallIds, ModelProfile, RequestRules, SystemMessages
 
 DEFAULT_NAMESPACE = "functions"
-"""That of OpenAI's tools without one. Codex names it."""
+"""The namespace of OpenAI tools that declare none. Codex sends this name explicitly."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules(RequestRules):
-    """The rules for one request, in which the format has decided what the model leaves open."""
+    """The complete rules for one request: the model's rules, with the format's rules filling in
+    whatever the model leaves undecided."""
 
     system_messages: SystemMessages = "anywhere"
     call_ids: CallIds = "any"
     model: ModelProfile = NO_MODEL
     is_history: bool = False
-    """Whether the messages are written for people to read. They then keep their ids, order and
-    speakers, and nothing is added."""
+    """Whether the messages are written for people to read, instead of for a model. They then keep
+    their ids, order and roles, and nothing is added."""
     custom_calls: bool = True
-    """False if the request defines all its tools as functions."""
+    """Whether calls may be sent as OpenAI's custom (free-text) tool calls. False if the request
+    defines tools, but no custom tool."""
     late_results: bool = False
-    """Whether a call whose first result has `status: "running"` takes further results later."""
+    """Whether a tool call whose first result has `status: "running"` accepts more results later."""
     images_max: int | None = None
-    """The number of images that the model's server takes, if the caller knows it."""
+    """The maximum number of images that the model's server accepts; None if the caller set none."""
 
 
 HISTORY = Rules(is_history=True, reasoning_field="reasoning_content")
+"""The rules for writing a history for people to read."""
 
 
 class _FormatRules(NamedTuple):
-    """The rules of a format's own API. `RequestRules` and `Rules` explain the fields."""
+    """The rules that a format's API imposes on all models. `RequestRules` and `Rules` document the
+    fields."""
 
     call_ids: CallIds = "unique"
     system_messages: SystemMessages = "anywhere"
@@ -66,18 +71,20 @@ _BY_FORMAT = {
         "any", "first", thinking_bound_to_prefix=False, calls_need_signature=True
     ),
     "bedrock": _FormatRules("unique", "first"),
-    # These frameworks pass a request on to any provider, so they keep the rules of all.
+    # These frameworks can forward a request to any provider, so they follow the rules of all.
     "ai-sdk": _FormatRules(),
     "ai-sdk-model": _FormatRules(),
     "langchain": _FormatRules(),
 }
 
 _OF_ONE_PROVIDER = ("anthropic", "gemini", "bedrock")
-"""Formats in which an unknown model is taken to be the provider's, not one with a chat template."""
+"""Formats that belong to one provider. An unknown model is assumed to be hosted by that provider,
+instead of being an open model with a chat template."""
 
 
 def find_rules(format: str, model: Model) -> Rules:
-    """The rules of a request in this format for this model. For "", they are only the format's."""
+    """Return the rules for a request to `model` in `format`. If `model` is "", only the format's
+    rules apply."""
     return _find_rules(format, profile_of(model))
 
 
@@ -86,7 +93,7 @@ def _find_rules(format: str, model: ModelProfile) -> Rules:
     model_rules, api = _model_rules(format, model), _BY_FORMAT[format]
     needs_signature = model_rules.calls_need_signature
     if needs_signature is None or format not in ("openai", "gemini"):
-        needs_signature = api.calls_need_signature  # Other SDKs add a stand-in themselves.
+        needs_signature = api.calls_need_signature  # Other SDKs add a placeholder themselves.
     is_bound = model_rules.thinking_bound_to_prefix and api.thinking_bound_to_prefix
     combined = {
         "system_messages": model_rules.system_messages or api.system_messages,
@@ -98,13 +105,13 @@ def _find_rules(format: str, model: ModelProfile) -> Rules:
     rules = Rules(**asdict(model_rules) | combined, model=model, late_results=api.late_results)
     if format == "bedrock":
         return _on_bedrock(rules)
-    if format == "openai" and model.is_unidentified:  # OpenAI itself may be behind the name.
+    if format == "openai" and model.is_unidentified:  # The name may be an alias of an OpenAI model.
         return replace(rules, call_ids="unique_short")
     return rules
 
 
 def _model_rules(format: str, model: ModelProfile) -> RequestRules:
-    """The model's rules, with all that follows from its chat template."""
+    """Return the model's rules, including the restrictions that a chat template implies."""
     rules = model.rules
     if format in _OF_ONE_PROVIDER and not model.is_known:
         return replace(rules, chat_template=False, parallel_calls=True, reasoning_field="")
@@ -121,7 +128,8 @@ def _model_rules(format: str, model: ModelProfile) -> RequestRules:
 
 
 def _on_bedrock(rules: Rules) -> Rules:
-    """Converse itself adapts ids and turns to a model's template, but cannot add calls to it."""
+    """Adjust the rules for Bedrock's Converse API. The API itself adapts ids and turns to a model's
+    chat template, but cannot add tool calls to a template that lacks them."""
     return replace(
         rules,
         call_ids="unique_dotted" if rules.call_ids == "unchanged" else "unique",
@@ -132,9 +140,12 @@ def _on_bedrock(rules: Rules) -> Rules:
 
 
 def request_id(call_ids: CallIds, given: str, before: int) -> str:
-    """A call's id for the request, from its own and from how many calls before it had the same: in
-    its turn for `any` and `unchanged`, else in the window. So a call keeps its id while the window
-    only grows."""
+    """Return the id to send for a tool call: its stored id `given` if that is valid and unused, or
+    else an id derived from it.
+
+    `before` is the number of earlier calls with the same id: in the same turn for `any` and
+    `unchanged`, and otherwise in the window. So a call keeps its id while the window only grows.
+    """
     if before == 0 and _FITS[call_ids](given):
         return given
     digest = blake2b(f"{before}:{given}".encode(), digest_size=8).hexdigest()
@@ -143,7 +154,7 @@ def request_id(call_ids: CallIds, given: str, before: int) -> str:
     return f"{tool_name(given[:20])}_{digest}"
 
 
-# 40 characters are OpenAI's limit for chat messages, 64 that of its responses.
+# OpenAI limits ids to 40 characters in Chat Completions, and to 64 in the Responses API.
 _FITS = {
     "any": re.compile(r"[^\s]{1,40}").fullmatch,
     "unique": re.compile(r"[A-Za-z0-9_-]{1,64}").fullmatch,
@@ -155,13 +166,17 @@ _FITS = {
 
 
 def tool_name(name: str) -> str:
-    """A tool's name as all providers accept it: 1 to 64 letters, digits, `_` and `-`."""
+    """Convert a tool's name to one that all providers accept: 1 to 64 letters, digits, `_` and
+    `-`."""
     return _clean(name[:64])
 
 
 def qualified_name(namespace: object, name: str) -> str:
-    """The `tool_name` of a tool of OpenAI's responses, where there are no namespaces. If
-    `namespace__name` is no such name, it ends with a hash, so that two tools stay apart."""
+    """Return `namespace__name`, the name of a Responses API tool in formats without namespaces.
+
+    The default namespace is left out. If the combined name is too long or has invalid characters,
+    it is cleaned and gets a hash suffix, so that different tools keep different names.
+    """
     if not isinstance(namespace, str) or namespace in ("", DEFAULT_NAMESPACE):
         return tool_name(name)
     joined = f"{namespace}__{name}"
@@ -172,23 +187,28 @@ def qualified_name(namespace: object, name: str) -> str:
 
 
 class Target(NamedTuple):
-    """For whom messages are arranged."""
+    """The model and format for which a request is written, and the facts needed to adapt messages
+    to them."""
 
     rules: Rules
     rewrites: tuple[Rewrite, ...] = ()
-    """Those of the window."""
+    """The changes made to earlier parts of the window, such as compactions. They can invalidate
+    signed thinking and citations."""
     format: str = ""
-    """Of the request."""
+    """The name of the request's format."""
     tool_names: Mapping[str, str] = MappingProxyType({})
-    """By call id, for results in a history whose calls are elsewhere."""
+    """Tool names by call id, for a page of history with tool results whose calls are on another
+    page."""
     alias: str | None = None
-    """The app's own name for the model, under which a server may sign its answers."""
+    """The app's own name for the model. A server may use this name in its responses and
+    signatures."""
     app_names: Mapping[str, str] = MappingProxyType({})
-    """The app's own names of tools, by the names under which a model calls them."""
+    """Maps each tool's name in the request to the name that the app gave the tool."""
 
     @property
     def model(self) -> ModelProfile:
-        """The model that gets the request. Its name is empty if the caller has named none."""
+        """The profile of the model that receives the request. Its name is empty if none was
+        given."""
         return self.rules.model
 
     @property
@@ -196,18 +216,19 @@ class Target(NamedTuple):
         return self.model.provider == "anthropic" or self.format == "anthropic"
 
     def may_be_from(self, provider: str) -> bool:
-        """Whether the model is this provider's, or no model is named."""
+        """Whether the model may belong to `provider`: either it does, or no model is named."""
         return not self.model.name or self.model.provider == provider
 
     @property
     def takes_tool_changes(self) -> bool:
-        """Whether Claude's changes of tools can be sent. They need system messages in the middle of
-        a conversation. Without a model, the app that wrote them knows best."""
+        """Whether Claude's blocks that add or remove tools can be sent. They require system
+        messages in the middle of a conversation. If no model is named, the app that wrote them is
+        trusted."""
         has_place = not self.model.name or self.rules.system_messages == "before_answer"
         return self.rules.is_history or (self.format == "anthropic" and has_place)
 
     def _writer(self, message: Message) -> ModelProfile | None:
-        """The model that wrote a message, if its metadata says so."""
+        """Return the model that wrote a message, or None if the message's metadata names none."""
         writer = message["metadata"].get("model")
         return self._named(writer) if isinstance(writer, str) else None
 
@@ -215,13 +236,14 @@ class Target(NamedTuple):
         return self.model if name == self.alias else model_profile(name)
 
     def is_other_writer(self, message: Message) -> bool:
-        """Whether the message says that another model wrote it."""
+        """Whether the message's metadata names a different model than the request's as its
+        author."""
         writer = self._writer(message)
         return bool(self.model.name) and writer is not None and writer.name != self.model.name
 
     def reads(self, signature: Signature, piece: Piece) -> bool:
-        """Whether the model accepts the signature of a piece: it is its own, and what stood before
-        it still does."""
+        """Whether the model will accept a piece's signature. The model must have written the piece,
+        and for Claude's thinking, everything before the piece must be unchanged."""
         if envelope_of(piece):
             is_same_model = self._named(signature.id).name == self.model.name
             return is_same_model and self.format == "openai"
@@ -232,7 +254,7 @@ class Target(NamedTuple):
         original_format = source_format(message) or self.format
         is_same_sdk = original_format.removesuffix("-model") == self.format.removesuffix("-model")
         if is_bound and not is_same_sdk:
-            return False  # Another SDK writes what stood before it in another way.
+            return False  # Another SDK would serialize the preceding messages differently.
         writer = self._writer(message)
         if writer is None:
             return True
@@ -241,20 +263,23 @@ class Target(NamedTuple):
         return writer.provider == signature.provider
 
     def _is_before_rewrite(self, message: Message, position: int) -> bool:
-        """Whether the model wrote a part for a window that has changed before it since, or for one
-        without the messages that came while it wrote."""
+        """Whether the messages before a part differ from those that the model saw when it wrote the
+        part. Either the window has changed since, or messages arrived while the model was
+        writing."""
         return position < message.get("overtaken", 0) or is_overtaken(
             self.rewrites, message["seq"], message.get("window_version")
         )
 
     def takes(self, part: Part) -> bool:
-        """Whether a `custom` part of the AI SDK, such as `anthropic.message_start`, is for the
-        model's provider. Packages of others may refuse the whole conversation."""
+        """Whether a part can be sent. False for an AI SDK `custom` part of another provider, such
+        as `anthropic.message_start`, because the SDK's provider package may reject the whole
+        request."""
         provider = string_or_empty(part.get("kind")).partition(".")[0]
         return part["type"] != "custom" or self.may_be_from(provider)
 
     def shares_tools_with(self, message: Message) -> bool:
-        """Whether the tools that the writer's provider ran are the model's provider's too."""
+        """Whether the model's provider also offers the hosted (provider-run) tools that the
+        message's author could call."""
         writer = self._writer(message)
         if not self.model.name:
             return True

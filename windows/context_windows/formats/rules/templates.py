@@ -1,10 +1,12 @@
-"""The shape that the chat templates of open models take.
+"""Reshapes turns so that the chat templates of open models accept them.
 
-A template raises on, or silently drops, much that hosted APIs accept. All take this: one system
-message; a user and the model in turns, each with one text; an answer between a result and the next
-question. Some also need calls without text, one by one, or as text.
+Chat templates reject, or silently drop, much that hosted APIs accept. All of them accept this
+shape: one system message, then alternating user and assistant messages with one text each, and an
+assistant message between a tool result and the next user message. Some also need tool calls to be
+separate from text, sent one at a time, or written as plain text.
 
-Invariant: a turn changes only itself and the last turn before it, if that has the same speaker.
+Invariant: adding a turn changes no earlier turn, except the previous one if it has the same
+speaker.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,14 +31,16 @@ from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, envelop
 from context_windows.messages.shapes import Message, compact
 
 CONTINUE_TEXT = "[continue %s]"
-"""A user's text between the model's text and its calls. It has a call's id, because Mistral Nemo's
-template prints all tools before each message that equals the last one."""
+"""A placeholder user message between the model's text and its tool calls. It contains a call's id
+to be unique, because Mistral Nemo's template prints all tools before each message that equals the
+last message."""
 
 
 def for_template(
     turns: Iterable[Turn], rules: Rules, boundary: Boundary, omitted: Omissions
 ) -> list[Turn]:
-    """The turns in the template's shape. System text must stand at the beginning only."""
+    """Return the turns reshaped for the model's chat template. System turns must occur only at the
+    start. Raises `CrossesBoundary` if a turn would be merged into a finalized one."""
     shape = _Shape(rules, boundary.template_turn, omitted)
     for turn in turns:
         shape.add(turn)
@@ -45,7 +49,7 @@ def for_template(
 
 
 class _Shape:
-    """The turns so far."""
+    """Collects turns, and reshapes each for a chat template as it is added."""
 
     def __init__(self, rules: Rules, before: LastTurn, omitted: Omissions) -> None:
         self.turns: list[Turn] = []
@@ -59,7 +63,7 @@ class _Shape:
 
     def add(self, turn: Turn) -> None:
         if not all(call.results for call in turn.calls):
-            self._append(turn)  # The app needs its calls and approvals as they came.
+            self._append(turn)  # The app needs pending calls and approvals unchanged.
             return
         if turn.speaker == SYSTEM and not self._rules.system_prompt:
             self._omitted.add_message(turn.message, "role_changed", "system text sent as a user's")
@@ -76,8 +80,8 @@ class _Shape:
             self.add(_turn(USER, [_text(MEDIA_TEXT, media[0]), *media]))
 
     def _readable(self, turn: Turn) -> Turn:
-        """The model's turn without reasoning that no template reads, and with a text if it has no
-        other that every format sends."""
+        """Return the model's turn without the reasoning that the template cannot read. Adds a
+        placeholder text if neither text nor a tool call remains."""
         pieces = []
         for piece in turn.pieces:
             if piece.kind == REASONING and not (self._rules.reasoning_field or envelope_of(piece)):
@@ -92,7 +96,8 @@ class _Shape:
         return turn if len(pieces) == len(turn.pieces) else _turn(ASSISTANT, pieces)
 
     def _joined(self, turn: Turn) -> Turn:
-        """The turn with one text, and with the last turn if that has the same speaker."""
+        """Return the turn with adjacent texts merged. If the previous turn has the same speaker and
+        no tool calls, it is removed and merged in too."""
         pieces = turn.pieces
         if self.last() == (turn.speaker, False):
             if not self.turns:
@@ -115,13 +120,14 @@ class _Shape:
         return turn if is_same else _turn(turn.speaker, joined)
 
     def _report_fields(self, *texts: Piece) -> None:
-        """Report what texts lose when they are written again, such as a speaker's name."""
+        """Report the fields that text pieces lose when they are merged, such as a speaker's
+        name."""
         for piece in texts:
             if piece.original is not None:
                 self._omitted.add_lost_fields(piece.message, [piece], "")
 
     def _without_media(self, turn: Turn) -> tuple[Turn, list[Piece]]:
-        """The turn with results of text alone, and their media."""
+        """Return the turn with the media removed from its tool results, and the removed media."""
         pieces, media = [], []
         for piece in turn.pieces:
             for result in piece.results:
@@ -134,7 +140,8 @@ class _Shape:
         return (_turn(ASSISTANT, pieces) if media else turn), media
 
     def _steps(self, turn: Turn) -> Iterator[Turn]:
-        """A turn with calls, in as many messages as the template needs to print all of it."""
+        """Split a turn with tool calls into as many turns as the template needs to print all of
+        it."""
         rules = self._rules
         texts = [piece for piece in turn.pieces if piece.kind == TEXT]
         if texts and not rules.text_with_calls:
@@ -162,7 +169,8 @@ class _Shape:
             yield _turn(USER, [_text(CONTINUE_TEXT % first_call.call_id, texts[0])])
 
     def _in_order(self, turn: Turn) -> Turn:
-        """The turn with its results in the order of their calls: most templates print no ids."""
+        """Return the turn with its tool results in the order of their calls. Most templates print
+        no ids, so the model can match them only by order."""
         results = [result for call in turn.calls for result in call.results]
         for result, arrived in zip(results, turn.results, strict=False):
             if result is not arrived:
@@ -170,7 +178,7 @@ class _Shape:
         return replace(turn, results=results)
 
     def _as_text(self, turn: Turn) -> Iterator[Turn]:
-        """A turn with calls, for a template that knows none."""
+        """Convert a turn's tool calls and results to plain text, for a request without tools."""
         texts, results = [], []
         for piece in turn.pieces:
             if piece.kind == TEXT:
@@ -199,7 +207,8 @@ class _Shape:
             )
             turns.append(_turn(ASSISTANT, [_text(RECEIVED_TEXT, turn.pieces[0])]))
         if _is_rewritten(turn.message):
-            # Steps of a UI message that stay as they came are written together, behind it.
+            # The unchanged steps of an AI SDK UI message would be written together, after this
+            # turn. Rewriting the earlier steps too keeps them in order.
             position = len(turns) - 1
             while position >= 0 and _is_step_of(turns[position], turn):
                 turns[position] = _turn(ASSISTANT, turns[position].pieces)
@@ -208,11 +217,12 @@ class _Shape:
 
 
 _REWRITTEN = {"format": "parts"}
-"""The source of a message that no dialect can return as it came."""
+"""The `source` of a reshaped message. It stops dialects from copying the client's original."""
 
 
 def _turn(speaker: str, pieces: Sequence[Piece]) -> Turn:
-    """A turn that is written from its pieces."""
+    """Build a turn that the dialect must write from its pieces, not copy from the client's
+    original."""
     messages = {id(piece.message): _rewritten(piece.message) for piece in pieces}
     pieces = [replace(piece, message=messages[id(piece.message)]) for piece in pieces]
     calls = [piece for piece in pieces if piece.kind == CALL]
@@ -234,7 +244,7 @@ def _is_step_of(earlier: Turn, turn: Turn) -> bool:
 
 
 def _text(text: str, place: Piece) -> Piece:
-    """A text that is reported at the position of another piece."""
+    """Build a text piece that `omitted` attributes to the same message and part as `place`."""
     return text_piece(text, place.message, place.position)
 
 

@@ -1,21 +1,25 @@
-"""Marks the positions of a request up to which a provider shall cache it.
+"""Adds cache breakpoints to a request: the positions up to which the provider should cache it.
 
-Some providers cache only what a request has marked, and a later request reads only up to such a
-position. So a window has a mark behind each of these:
+Some providers cache a request only up to a breakpoint, and a later request can read the cache only
+up to such a position. So a window gets a breakpoint after each of these:
 
 1. the system prompt, which all chats share;
-2. a long first message, which a policy may keep through each compaction;
-3. the message before the first recalled block, since blocks leave soon;
-4. the end, and the end of the last request if the provider would not look so far back;
-5. the message before the newest input, since apps put text into a question and take it out later.
+2. a long first message, which a policy may keep through every compaction;
+3. the message before the first block of recalled messages, because such blocks are soon removed;
+4. the last message, and the previous request's last if the provider would not search that far back;
+5. the message before the newest input, because apps add text to a question and remove it later.
 
-The app's own marks stay. If its messages have one, only the end is added. Invariant: the first
-three never move while the window grows, and the others are in its last three messages (W4).
+The app's own breakpoints are kept. If its messages have any, only the one at the end is added.
 
-Sources, read on 2026-12-30. platform.claude.com "prompt-caching": 4 marks, from each of which it
-looks 20 blocks back. docs.aws.amazon.com/bedrock "prompt-caching": the same as cache points, for
-Nova and for Claude from 3.5 Haiku on. Types of openai 3.74.1, `prompt_cache_options`: GPT-5.6 and
-later mark the end themselves, write three more marks, and look back without a limit.
+Invariant: breakpoints 1 to 3 never move while the window grows, and the others are within its last
+three messages (W4).
+
+Sources, read on 2026-12-30:
+- platform.claude.com "prompt-caching": 4 breakpoints, with a search of 20 blocks back from each.
+- docs.aws.amazon.com/bedrock "prompt-caching": the same rules for cache points, which Nova and
+  Claude from 3.5 Haiku on support.
+- Types of openai 3.74.1, `prompt_cache_options`: GPT-5.6 and later set a breakpoint at the end
+  themselves, write three more, and search back without a limit.
 """
 
 from collections.abc import Sequence
@@ -32,20 +36,23 @@ from context_windows.messages.shapes import Message, Part, compact, object_or_em
 from context_windows.models.profiles import ModelProfile
 
 Element = dict[str, Any]
-"""A message or an item of a request."""
+"""One entry in a request's list of messages: a message, or an item of the Responses API."""
 
 ANTHROPIC, OPENAI, NOVA = "anthropic", "openai", "nova"
 
 LOOKBACK_BLOCKS = 20
-"""Claude looks for a cached position in so many blocks, of which the marked one is the first."""
+"""The number of content blocks that Claude searches backward for a cached prefix, counting the
+block that has the breakpoint."""
 
 OPENING_CHARS_MIN = 4_096
-"""A shorter first message is not worth a mark: about 1,024 tokens, the least that is cached."""
+"""The minimum length of a first message that gets its own cache breakpoint. This is about 1,024
+tokens, the shortest prefix that providers cache."""
 
 HELD_MESSAGES_MAX = 64
+"""Maximum number of messages that stay unfinalized because their breakpoints may still move."""
 
 RECALLED = "<recalled>\nQuotes"
-"""The beginning of a recalled block that belongs to one question."""
+"""The text that starts a block of recalled messages, which is inserted for a single question."""
 
 _FIELDS = {
     ANTHROPIC: {"cache_control": {"type": "ephemeral"}},
@@ -55,7 +62,7 @@ _OPTIONS = {
     ANTHROPIC: {"cacheControl": {"type": "ephemeral"}},
     OPENAI: {"promptCacheBreakpoint": {"mode": "explicit"}},
 }
-"""The same for the AI SDK."""
+"""The AI SDK's provider options that set a cache breakpoint, by provider."""
 _NAMES = frozenset(["cachePoint"]).union(*_FIELDS.values(), *_OPTIONS.values())
 _HOLDERS = frozenset(
     {
@@ -69,23 +76,24 @@ _BREAKPOINT_TYPES = {
     "openai-responses": ("input_text", "input_image", "input_file"),
     "ai-sdk-model": ("text", "tool-result"),
 }
-"""The types of blocks that take a mark. In other formats it is text alone."""
+"""The block types that can carry a cache breakpoint, by format. In other formats only text can."""
 
 
 def breakpoint_provider(format: str, model: ModelProfile) -> str:
-    """The kind of cache breakpoints that a request in this format needs; empty for none."""
+    """Return the provider whose style of cache breakpoints the request needs: `ANTHROPIC`, `OPENAI`
+    or `NOVA`. Returns "" if it needs none."""
     kind = model.caching.breakpoints
     if format == "bedrock":
         return (kind or "") if model.caching.on_bedrock else ""
     if format == "anthropic":
         return ANTHROPIC
-    # OpenRouter and LiteLLM take Anthropic's breakpoints in OpenAI's chat messages.
+    # OpenRouter and LiteLLM accept Anthropic's breakpoints in OpenAI's chat messages.
     is_carried = kind == OPENAI or (kind == ANTHROPIC and format != "openai-responses")
     return kind if kind and is_carried and format != "gemini" else ""
 
 
 def count_breakpoints(value: Any) -> int:
-    """The marks in elements or blocks of any format."""
+    """Count the cache breakpoints in messages or content blocks of any format."""
     if isinstance(value, list):
         return sum(map(count_breakpoints, value))
     if not isinstance(value, dict):
@@ -95,7 +103,7 @@ def count_breakpoints(value: Any) -> int:
 
 
 def without_breakpoints(value: Any) -> Any:
-    """Elements or blocks in the format of OpenAI or Anthropic, without their marks."""
+    """Return a copy of OpenAI or Anthropic messages or content blocks without cache breakpoints."""
     if isinstance(value, list):
         return [*map(without_breakpoints, value)]
     if not isinstance(value, dict):
@@ -107,8 +115,8 @@ def without_breakpoints(value: Any) -> Any:
 
 
 def first_unfinalized(messages: Sequence[Message]) -> int:
-    """The position from which messages may still get a mark, or lose it: that of the third change
-    of speaker from the end."""
+    """Return the index of the first message that may still gain or lose a cache breakpoint. That is
+    the third change of speaker from the end, but at most `HELD_MESSAGES_MAX` messages back."""
     changes, least = 0, max(0, len(messages) - HELD_MESSAGES_MAX)
     for position in range(len(messages) - 1, least, -1):
         before, after = messages[position - 1]["role"], messages[position]["role"]
@@ -120,27 +128,36 @@ def first_unfinalized(messages: Sequence[Message]) -> int:
 
 
 class Breakpoints(NamedTuple):
-    """The marks in the settled part of a request."""
+    """The state of the cache breakpoints in a request's finalized messages, which must not
+    change."""
 
     provider: str = ""
-    """The result of `breakpoint_provider`."""
+    """The style of breakpoints to add, as returned by `breakpoint_provider`; empty to add none."""
     used: int = 0
-    """Ours and the app's, with those of the tools."""
+    """The number of breakpoints used so far, by this module or by the app, including those in
+    tools."""
     has_apps: bool = False
-    """Whether the app has marked one of its messages."""
+    """Whether the app has set a breakpoint in a finalized message after the system prompt."""
     expects_apps: bool = False
-    """Whether ours are left out for that reason, even if that message is not settled."""
+    """Whether the finalized messages got no breakpoints because the app sets its own. The app's
+    breakpoint may be in a message that is not finalized yet."""
     has_block: bool = False
+    """Whether the finalized messages contain a block of recalled messages."""
     expects_block: bool = False
-    """Whether the position before the first recalled block is settled."""
+    """Whether the position for the breakpoint before the first block of recalled messages is
+    finalized. The block itself may not be finalized yet."""
 
 
 def with_breakpoints(
     before: Breakpoints, format: str, elements: Sequence[Element], finalized: int, *, is_first: bool
 ) -> tuple[list[Element], Breakpoints]:
-    """The elements behind the settled part, with our marks, and the state behind the first
-    `finalized` of them. If they are the first, a system prompt that is no element of the request
-    must stand before them as one. Raises `CrossesBoundary`."""
+    """Add cache breakpoints to `elements`, the messages that follow the request's finalized part.
+
+    Returns the new elements, and the state after the first `finalized` of them. `is_first` is true
+    if the elements start the request; a system prompt that the format keeps in a separate field
+    must then be passed as the first element. Raises `CrossesBoundary` if a finalized message would
+    gain or lose a breakpoint.
+    """
     app_counts = [*map(count_breakpoints, elements)]
     available = CACHE_BREAKPOINTS_MAX - before.used - sum(app_counts)
     placer = _Placer(elements, format, before.provider, available)
@@ -198,8 +215,9 @@ class _Placer:
         return next(found, None)
 
     def add(self, position: int, reserved: int) -> bool:
-        """Add a breakpoint to an element that has none, if `reserved` more remain available.
-        Returns whether the element can carry a breakpoint, even if none was added."""
+        """Add a breakpoint to an element that has none, provided that `reserved` breakpoints remain
+        for later use. Returns whether the element can carry a breakpoint, even if none was
+        added."""
         element = self.annotated[position]
         new = _with_breakpoint(element, self._format, self._provider)
         if new is not None and self._available > reserved and not count_breakpoints(element):
@@ -272,7 +290,7 @@ def _is_result(element: Element) -> bool:
 
 
 def _holder(element: Element) -> tuple[Element, str]:
-    """The object that has the blocks of an element, and their name in it."""
+    """Return the object that contains an element's content blocks, and the name of that field."""
     holder = element if "role" in element else object_or_empty(element.get("data")) or element
     return holder, next((name for name in ("parts", "output") if name in holder), "content")
 
@@ -291,13 +309,14 @@ def _has_recalled_block(element: Element, role: str) -> bool:
 
 
 def _with_breakpoint(element: Element, format: str, provider: str) -> Element | None:
-    """A copy with a mark on its last block that takes one; None if none does."""
+    """Return a copy of the element with a cache breakpoint on the last block that can carry one, or
+    None if no block can."""
     role, blocks = _role(element), _blocks(element)
     if not blocks or (provider == OPENAI and role == ASSISTANT):
-        return None  # OpenAI looks for cached positions only behind its input.
+        return None  # OpenAI looks for cached prefixes only after input messages.
     if format == "bedrock":
         return _with_cache_point(element, provider)
-    if format == "ai-sdk-model" and role == SYSTEM:  # Its content must stay a string.
+    if format == "ai-sdk-model" and role == SYSTEM:  # System content must remain a string.
         return _with_option(element, "providerOptions", provider)
     holder, name = _holder(element)
     if format == "openai-responses":
@@ -330,7 +349,9 @@ def _with_option(holder: Part, name: str, provider: str) -> Part:
 
 
 def _with_cache_point(element: Element, provider: str) -> Element | None:
-    """None may follow reasoning or a document, and Nova takes none beside tools."""
+    """Return a Bedrock message with a cache point appended, or None if that is not allowed. A cache
+    point cannot follow reasoning or a document, and Nova allows one only in a message of text and
+    images."""
     content = element["content"]
     kinds = {"text", "image"} | (set() if provider == NOVA else {"toolUse", "toolResult"})
     if any(kinds.isdisjoint(block) for block in (content if provider == NOVA else content[-1:])):

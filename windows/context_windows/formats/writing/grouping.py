@@ -1,9 +1,10 @@
-"""The order that providers ask for.
+"""Groups stored messages into turns, in the order that providers require.
 
-`group_turns` is the second of the three steps from stored messages to a provider's request. It
-holds for every format; what differs between them comes as `Rules`. Invariant: messages appended
-behind what a model has answered change nothing before that answer, unless they bring an older call
-its result.
+`group_turns` runs after the media filter and before the dialect. It serves every format; the
+differences between formats and models are passed in as `Rules`.
+
+Invariant: messages that are appended after a model's answer change nothing before that answer,
+unless they contain the result of an older tool call.
 """
 
 from collections.abc import Sequence
@@ -66,8 +67,12 @@ _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "mod
 def group_turns(
     messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
 ) -> GroupedTurns:
-    """Put the messages behind a seam into turns, each result to its call, and system text where it
-    may stand. Moves the seam. Raises `CrossesBoundary`."""
+    """Group messages into turns, attach each tool result to its call, and place system text where
+    the model accepts it.
+
+    `boundary` describes the messages that were written earlier, and is advanced past `messages`.
+    Raises `CrossesBoundary` if the output for those earlier messages would have to change.
+    """
     builder = _TurnBuilder(messages, target, boundary, omitted)
     for message in messages:
         builder.add(message)
@@ -186,7 +191,8 @@ class _TurnBuilder:
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
-    """The pieces of a message, with its original if it goes back as it came."""
+    """Parse a message into pieces. If the client's original can be sent, each piece refers to it;
+    otherwise the losses of the conversion are reported."""
     if target.rules.is_history:
         return to_pieces(message)
     role, original = message["role"], sent_original(target.format, target.model, message)
@@ -230,8 +236,8 @@ def _convert_fields(message: Message, pieces: list[Piece], format: str, omitted:
 
 
 def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
-    """Give the call of a Responses item the name that its tool has in other formats. An output
-    without a call becomes a user's text, so it gets a label."""
+    """Rename a Responses API tool call to the name that its tool has in formats without namespaces.
+    A tool output without a call is sent as user text, so it gets a label that names the tool."""
     first, message = pieces[0], pieces[0].message
     if first.kind == CALL and (namespace := unknown_fields(message).get("namespace")):
         first.name = qualified_name(namespace, first.name)
@@ -244,8 +250,11 @@ def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
 
 
 def _read_program(piece: Piece) -> None:
-    """OpenAI gets a program and its output where they came, around the program's calls. For other
-    formats they are a call and a result of the app."""
+    """Prepare a Responses API program item, or its output, for the request's format.
+
+    In their own format, both stay in place, around the tool calls that the program made. In other
+    formats, they become an ordinary tool call and result.
+    """
     if piece.original is not None and piece.original.get("type") in _PROGRAM_ITEMS:
         piece.kind, piece.part = OTHER, piece.original
     else:
@@ -259,7 +268,7 @@ def _is_program_item(piece: Piece) -> bool:
 _PROGRAM_ITEMS = (PROGRAM, PROGRAM_OUTPUT)
 _ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
-"""Formats in which one model's unknown fields may be refused by another."""
+"""Formats that many providers share, so one model's unknown fields may be rejected by another."""
 _WITH_BLANKS = ("openai", "openai-responses")
 
 _EMPTY_RESULT = f"an empty result sent as {NO_OUTPUT}"
@@ -267,7 +276,7 @@ _EMPTY_RESULT = f"an empty result sent as {NO_OUTPUT}"
 
 def _report_empty_result(result: Piece, omitted: Omissions) -> None:
     value, why = result.value, _EMPTY_RESULT
-    if value == NO_OUTPUT:  # The window has it so already.
+    if value == NO_OUTPUT:  # The window has already inserted the placeholder.
         omitted.add_message(result.message, "placeholder_added", why, result.position)
     elif "state" not in result.part and (
         value is None or (isinstance(value, str) and (not value or value.isspace()))
@@ -276,7 +285,8 @@ def _report_empty_result(result: Piece, omitted: Omissions) -> None:
 
 
 def _late_result_turn(result: Piece, target: Target, omitted: Omissions) -> Turn:
-    """A result that stands where it came. Most providers take it as text only."""
+    """Build a turn for a tool result that stays where it arrived, away from its call. Most
+    providers accept such a result only as user text."""
     message = result.message
     if target.rules.is_history:
         result.name = target.tool_names.get(result.call_id) or result.name or result.call_id
@@ -299,8 +309,8 @@ def _late_text(result: Piece) -> list[Piece]:
 
 
 def _continued(last: Turn, piece: Piece) -> Turn | None:
-    """The last turn if a model's piece belongs to it, though it comes in a message of its own:
-    reasoning, a text and parallel calls are items of their own in OpenAI's responses."""
+    """Return the turn `last` if the first piece of a new assistant message continues it; else None.
+    The Responses API splits one turn into separate items for reasoning, text and each tool call."""
     if last.speaker != ASSISTANT:
         return None
     if last.calls:
@@ -311,12 +321,13 @@ def _continued(last: Turn, piece: Piece) -> Turn | None:
 
 
 def _begins_step(piece: Piece, turn: Turn) -> bool:
-    """Whether a piece of the same message begins a new step of the model."""
+    """Whether a piece starts a new model response inside the same message. One AI SDK message can
+    contain several responses, which that SDK calls steps."""
     return piece.after_step or (bool(turn.results) and piece.kind != CALL)
 
 
 def _pending_reasoning(last: Turn) -> list[Piece]:
-    """Take the reasoning at the very end of a turn, which was for what comes next."""
+    """Remove and return the reasoning at the very end of a turn, which belongs to the next turn."""
     pending: list[Piece] = []
     while last.pieces and last.pieces[-1].kind == REASONING:
         pending.insert(0, last.pieces.pop())
@@ -326,6 +337,8 @@ def _pending_reasoning(last: Turn) -> list[Piece]:
 def _finished(
     turns: list[Turn], target: Target, boundary: Boundary, omitted: Omissions
 ) -> GroupedTurns:
+    """Apply the rules that concern the whole sequence of turns, and record its end in
+    `boundary`."""
     rules = target.rules
     if rules.is_history:
         return GroupedTurns([turn for turn in turns if turn.pieces or turn.calls], boundary)
@@ -401,7 +414,8 @@ def _add_opening(turns: list[Turn], position: int, rules: Rules, omitted: Omissi
 
 
 def _trim_answer(last: Piece, target: Target, boundary: Boundary, omitted: Omissions) -> None:
-    """Claude refuses a request that ends with an answer's white space. The AI SDK trims it."""
+    """Strip trailing whitespace from a final assistant message, because Claude rejects it. The AI
+    SDK strips it by itself."""
     is_refused = last.kind == TEXT and last.text[-1:].isspace() and target.is_claude
     if is_refused and not target.format.startswith("ai-sdk"):
         last.text, boundary.is_firm = last.text.rstrip(), False
@@ -410,7 +424,8 @@ def _trim_answer(last: Piece, target: Target, boundary: Boundary, omitted: Omiss
 
 
 def _ends_with(turns: list[Turn], earlier: str) -> str:
-    """Who speaks last, but for system text behind it. Results are a user's."""
+    """Return the last speaker, ignoring trailing system text. Tool results count as the user's.
+    `earlier` is the last speaker before these turns."""
     for turn in reversed(turns):
         if turn.speaker != SYSTEM:
             answered = turn.calls and any(c.results and not is_hosted(c) for c in turn.calls)
@@ -420,8 +435,8 @@ def _ends_with(turns: list[Turn], earlier: str) -> str:
 
 
 def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
-    """Leave out OpenAI's reasoning before a shortened item. That has lost its id, and OpenAI
-    refuses reasoning without the item that followed it."""
+    """Drop OpenAI reasoning that precedes a truncated item. The truncated item has lost its id, and
+    OpenAI rejects reasoning without the item that followed it."""
     is_before_cut = False
     for position in reversed(range(len(turn.pieces))):
         piece = turn.pieces[position]
@@ -438,8 +453,11 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
 
 
 def _close_calls(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Piece]:
-    """Give calls without a result a marker, but for those in the last turn: they still wait, and
-    are returned. The app cannot run a program, so none is returned."""
+    """Add a placeholder result to each tool call that has no result, except in the last turn.
+
+    Returns the last turn's calls that still wait for the app. A Responses API program is never
+    returned, because the app cannot run it.
+    """
     last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
     waiting: list[Piece] = []
     for turn in turns:
@@ -459,7 +477,8 @@ def _close_calls(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> l
 def _place_system_text(
     turns: list[Turn], start: int, before: LastTurn, rules: Rules, omitted: Omissions
 ) -> None:
-    """Make system text from `start` on a user's, where the model takes none."""
+    """Change system turns from index `start` onward into user turns, wherever the model accepts no
+    system message. `before` is the turn that precedes `turns`."""
     is_between = rules.system_messages == "before_answer"
     if is_between and before.speaker == SYSTEM and _next_speaker(turns, 0) == USER:
         raise CrossesBoundary
@@ -487,9 +506,12 @@ def _changes_tools(turn: Turn) -> bool:
 
 
 def _place_tool_changes(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Turn]:
-    """The turns with each change of tools at the next position where Claude takes a system message:
-    behind a user's message, and not before another one. The change has often outlived its own turn,
-    and it can be neither a user's text nor part of the system prompt."""
+    """Move each system turn that adds or removes tools to the next position where Claude accepts
+    it: after a user message, and not before another one.
+
+    The messages around such a turn have often been evicted, and the turn can neither become user
+    text nor join the system prompt. It is left out until a valid position exists.
+    """
     placed: list[Turn] = []
     held: list[Turn] = []
     follows_user = boundary.has_begun and boundary.turn != (ASSISTANT, False)
@@ -518,7 +540,8 @@ def _next_speaker(turns: list[Turn], position: int) -> str:
 
 
 def _added_turn(text: str, **fields: Any) -> Turn:
-    """A user's turn that no stored message has. `fields` are those of its message."""
+    """Build a placeholder user turn that is in no stored message. `fields` are added to its
+    message."""
     part = {"type": "text", "text": text}
     message = {**fields, "role": USER, "parts": [part], "metadata": {}}
     return Turn(USER, message, [Piece(TEXT, part, message, 0, text)])
@@ -530,11 +553,12 @@ _MARKER_ADDED = "a marker for a missing result added"
 _RENAMED = "call id changed"
 
 _CallsWithTurns = list[tuple[Piece, Turn]]
-"""The calls of one id, each with its turn."""
+"""The tool calls that share one id, each paired with its turn."""
 
 
 class Calls:
-    """The calls of a window so far. They get their ids for the request here."""
+    """Tracks a window's tool calls, matches results to them, and assigns their ids for the
+    request."""
 
     def __init__(self, target: Target, boundary: Boundary, omitted: Omissions) -> None:
         self._boundary = boundary
@@ -547,11 +571,13 @@ class Calls:
         self._by_approval: dict[str, tuple[Piece, Turn]] = {}
 
     def begin_turn(self) -> None:
-        """Forget which ids were used, where they only have to be unique in a turn."""
+        """Start a new assistant turn. Forgets the used ids if they only have to be unique per
+        turn."""
         if self._is_by_turn:
             self._counts.clear()
 
     def add_call(self, call: Piece, turn: Turn) -> None:
+        """Register a tool call, and give it an id and a tool name that the provider accepts."""
         given = call.call_id
         self._by_id.setdefault(given, []).append((call, turn))
         if self._rules.is_history:
@@ -568,8 +594,11 @@ class Calls:
             self._omitted.add_message(call.message, "renamed", "tool renamed", call.position)
 
     def _keeps_name(self, call: Piece) -> bool:
-        """A call is renamed exactly if its definition is. If the request has no definition, the app
-        sends one itself, so a call in the request's own format keeps any name that may be valid."""
+        """Whether a call keeps its tool name. A call is renamed exactly when its definition is.
+
+        If the request has no definition, the app sends one itself. A call that arrived in the
+        request's format then keeps any name that may be valid.
+        """
         accepted = tool_name(call.name)
         if call.name == accepted or call.name in self._defined:
             return True
@@ -579,9 +608,12 @@ class Calls:
         return is_native and (self._format == "gemini" or not self._rules.strict_tool_names)
 
     def add_result(self, result: Piece) -> bool:
-        """Give the result to the latest call of its id that has none. True if it has found its
-        call; else it stands where it came: a later one of a call that was running, and in a
-        history one whose call is on another page."""
+        """Attach a tool result to the latest call with the same id that has no result yet.
+
+        Returns True if the result was attached, or dropped because it has no call. Returns False if
+        it must stay where it arrived: it is a further result of a running call, or its call is on
+        another page of a history.
+        """
         calls = self._by_id.get(result.call_id)
         if calls is None or calls[-1][0].results:
             calls = self._with_finalized(result.call_id, calls)
@@ -592,7 +624,7 @@ class Calls:
             return True
         call, turn = calls[0] if len(calls) == 1 else _first_open(calls)
         if call.results and result.value == MARKER_TEXT:
-            return True  # A person refused the call. The store waits for a result nevertheless.
+            return True  # A person denied the call, so the store's placeholder is not needed.
         if result.value == MARKER_TEXT:
             self._omitted.add_message(call.message, "result_missing", _MARKER_ADDED, call.position)
         elif result.call_id != call.call_id or result.call_id == NO_ID:
@@ -617,7 +649,12 @@ class Calls:
         turn.results = [each for each in turn.results if each is not earlier]
 
     def _with_finalized(self, given: str, calls: _CallsWithTurns | None) -> _CallsWithTurns | None:
-        """The calls that a result may answer, if the latest one behind the seam has its own."""
+        """Return the calls that a result may answer, when no new call with its id is waiting for
+        it.
+
+        For a finalized call that is still running, returns a substitute. Raises `CrossesBoundary`
+        if the result may belong to any other finalized call.
+        """
         boundary = self._boundary
         if boundary.unanswered_calls.count(given):
             raise CrossesBoundary
@@ -631,7 +668,7 @@ class Calls:
         return [(call, Turn(ASSISTANT, {}, []))]
 
     def approve(self, approval: Piece) -> None:
-        """Keep the AI SDK's question to a person, or the answer, with its call. A refusal is the
+        """Attach an AI SDK approval request or response to its tool call. A denial becomes the
         call's result."""
         part = approval.part
         approval_id = string_or_empty(part.get("approvalId"))
@@ -656,7 +693,7 @@ class Calls:
             _attach_result(_result_for(call, approval.message, reason, is_error=True), call, turn)
 
     def move_boundary(self) -> None:
-        """Note the calls in the seam. Those without a result must not have their marker yet."""
+        """Record the tool calls in the boundary. Must run before calls get placeholder results."""
         if not self._by_id:
             return
         boundary = self._boundary
@@ -675,7 +712,8 @@ class Calls:
 
 
 def _first_open(calls: _CallsWithTurns) -> tuple[Piece, Turn]:
-    """The call that the next result answers. Those of one turn are answered in their order."""
+    """Return the call that the next result answers, among calls that share an id: the first
+    unanswered call in the latest turn that has one."""
     call, turn = next((each for each in reversed(calls) if not each[0].results), calls[-1])
     return next((one for one, of in calls if of is turn and not one.results), call), turn
 
@@ -690,7 +728,7 @@ def _attach_result(result: Piece, call: Piece, turn: Turn) -> None:
 
 
 def _result_for(call: Piece, message: Message, text: str, *, is_error: bool = False) -> Piece:
-    """A result in place of a missing one."""
+    """Build a substitute result for a tool call that has none."""
     part = {"type": "tool_result"}
     return Piece(RESULT, part, message, call.position, call_id=call.call_id, name=call.name,
                  value=text, is_error=is_error)  # fmt: skip
@@ -700,21 +738,22 @@ def _result_for(call: Piece, message: Message, text: str, *, is_error: bool = Fa
 
 
 class Arrivals:
-    """Announces the late results of a window that a model has not answered yet.
+    """Adds a note to the conversation that tells the model about tool results that arrived late.
 
-    A late result stands with its call, earlier than it came. If the model has answered since,
-    nothing at the end of the window asks it to read the result, and many providers refuse a window
-    that ends with an answer.
+    A late result is placed with its call, before messages that arrived earlier. If the model has
+    answered in the meantime, nothing at the end of the window prompts it to read the result. Many
+    providers also reject a request that ends with an assistant message.
 
-    Invariant: an announcement stays as it is when the answer to it is appended.
+    Invariant: a note does not change when the model's answer to it is appended.
     """
 
     def __init__(self, messages: Sequence[Message], boundary: Boundary, omitted: Omissions) -> None:
         self._omitted = omitted
         self._moved: set[int] = set()
-        """The seqs of the messages behind which older ones stand."""
+        """The sequence numbers of the messages that were moved before older messages."""
         self.pending: list[Piece] = []
-        """Late results, until the next message decides about their announcement."""
+        """Late results that are not announced yet. The next message decides whether they need a
+        note."""
         lowest: int | None = None
         newest = boundary.newest_seq
         for message in reversed(messages):
@@ -732,7 +771,8 @@ class Arrivals:
         boundary.newest_seq = newest
 
     def note(self, result: Piece, last: Turn) -> None:
-        """Note a result that has found its call. `last` is the newest turn."""
+        """Record a result that was attached to its call, and report it if that moved it. `last` is
+        the newest turn."""
         is_late = result.message["seq"] in self._moved
         if is_late:
             self.pending.append(result)
@@ -744,8 +784,12 @@ class Arrivals:
     def announce(
         self, turns: list[Turn], following: Message | None = None, speaker: str = ASSISTANT
     ) -> None:
-        """Add a user's turn for the results that came before the message `following`, or for all.
-        None is needed where the user speaks next, or where the model reads results anyway."""
+        """Append a user turn that announces the late results that arrived before the message
+        `following`, or all of them if that is None.
+
+        No note is needed if the user speaks next, or if the last turn has tool calls, because the
+        model then reads results anyway.
+        """
         if not self.pending or speaker == SYSTEM:
             return
         seq = None if following is None else following["seq"]

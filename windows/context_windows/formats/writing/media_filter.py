@@ -1,16 +1,18 @@
-"""Gives a model only the files, arguments, citations and summaries of providers that it takes.
+"""Replaces the files, tool arguments, citations and provider summaries that a model cannot accept.
 
     media_filter = MediaFilter(target, None, omitted, measure, Repairs())
     for message in messages:
         media_filter.add(message)
-    group_turns(media_filter.messages, target._replace(rewrites=media_filter.rewrites), boundary,
-    omitted)
+    target = target._replace(rewrites=media_filter.rewrites)
+    group_turns(media_filter.messages, target, boundary, omitted)
 
-This step works on stored parts, so it holds for every format, and for files in a message and in a
-tool's result alike. A note stands in place of a file, and `omitted` has each change. A message
-depends only on those before it, with two exceptions. When a request has too many files, the oldest
-give way. Then half of the limit is freed, so that the beginning of the window changes rarely. And a
-file at a signed URL leaves with the first message that came after the URL had expired.
+This step works on stored parts, so it serves every format, and treats files in messages and in tool
+results alike. A dropped file is replaced by a placeholder text, and `omitted` reports each change.
+
+The output for a message depends only on earlier messages, with two exceptions:
+- If a request has too many files, the oldest are dropped until half of the limit is free, so that
+  the start of the window changes rarely.
+- A file at a signed URL is dropped once a message arrives after the URL has expired.
 """
 
 from collections.abc import Callable, Sequence
@@ -62,39 +64,47 @@ from context_windows.messages.shapes import (
 )
 
 Measure = Callable[[Media], int]
-"""The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown, or
-`UNREADABLE`."""
+"""A function that returns the longer side of an inline image in pixels, or the number of pages of
+an inline PDF. It returns 0 if the size is unknown, and `UNREADABLE` for a PDF that cannot be
+opened."""
 
 
 ERROR_TEXT = "[the tool reported an error]"
-"""Stands in place of the flag, as Claude refuses an error that has more than text."""
+"""The text that replaces the error flag of a tool result with files. Claude rejects an error result
+that contains anything but text."""
 _ERROR_FLAGS = ("is_error", "isError", "status", "errorText")
 _WITH_ERROR_FILES = ("anthropic", "bedrock", "langchain")
 
 
 class _Location(NamedTuple):
-    """Where a part stands, or one item of its output."""
+    """The location of a message's part, or of one item inside a tool result."""
 
     number: int
-    """Of the message in `MediaFilter.messages`."""
+    """The message's index in `MediaFilter.messages`."""
     piece: Piece
     output: list[Piece] | None = None
-    """The items of the result, as they are sent by now."""
+    """The tool result's items, with all replacements made so far; None outside a tool result."""
     item: int = 0
+    """The item's index in `output`."""
 
 
 class Taken(NamedTuple):
-    """What the messages before a seam have brought."""
+    """The state of a `MediaFilter` after some messages, from which another filter can continue."""
 
     load: Load
+    """The total that the files so far count toward the request's limits."""
     citations: "Citations"
     expires_s: float
-    """When the first of their signed URLs expires."""
+    """The earliest expiry among the signed URLs so far, in Unix seconds; infinity if there is
+    none."""
 
 
 class MediaFilter:
-    """The messages behind a seam so far, as the model takes them. `before` is None at the beginning
-    of a window. `repairs` moves behind the messages."""
+    """Collects messages in `messages`, replacing the content that the model cannot accept.
+
+    `before` is the state after the earlier messages, or None at the start of a window. `repairs` is
+    updated in place as messages are added.
+    """
 
     def __init__(
         self,
@@ -107,14 +117,15 @@ class MediaFilter:
         self._repairs = repairs
         self.messages: list[Message] = []
         self.rewrites = target.rewrites
-        """Those of the window, and one if files have given way."""
+        """The window's rewrites (changes to its earlier messages), plus one if files were dropped
+        to meet a limit or because they expired."""
         self._format = target.format
         self._omitted = omitted
         self._measure = measure
         self._target = target
         self._is_first = before is None
         self._files: list[tuple[_Location, Load, float]] = []
-        """Each with the time at which its URL expires."""
+        """The files that are kept so far, each with its load and the expiry time of its URL."""
         self._expires_s = before.expires_s if before else inf
         self._load = before.load if before else Load()
         self._citations = (
@@ -126,10 +137,13 @@ class MediaFilter:
         return MediaRules(self._target)
 
     def taken(self) -> Taken:
-        """For the seam behind the messages. No more may be added."""
+        """Return the state from which a later filter can continue. Add no more messages
+        afterwards."""
         return Taken(self._load, self._citations, self._expires_s)
 
     def add(self, message: Message) -> None:
+        """Filter the next message, and append it to `messages`. Raises `ChangesWindow` if files
+        must be dropped and this filter did not begin at the start of the window."""
         index = len(self.messages)
         self.messages.append(message)
         if self._expires_s != inf and self._expires_s <= _time_s(message):
@@ -163,7 +177,8 @@ class MediaFilter:
         return {**message, "parts": parts}
 
     def _add_call(self, location: _Location) -> None:
-        """Arguments are an object. Servers of open models parse those of every earlier call."""
+        """Make sure that a tool call's arguments are a JSON object. Servers of open models parse
+        the arguments of every earlier call."""
         call = location.piece
         if call.part.get("custom") or is_hosted(call) or _is_object(call.value):
             return
@@ -220,7 +235,8 @@ class MediaFilter:
             self._replace(location, cited, Reason("citation_changed", why))
 
     def _document_text(self, piece: Piece) -> str:
-        """What a document of text says, if the format has no such block."""
+        """Return the title and text of a `document` block that must be sent as plain text; else
+        ""."""
         if piece.part["type"] != "document" or self._rules.has_documents(piece):
             return ""
         text, title = document_text(piece.part), piece.part.get("title")
@@ -248,7 +264,7 @@ class MediaFilter:
             why = Reason("converted", f"the file is {media.mime}")
             self._replace(location, relabelled(piece.part, media), why)
         if self._format == "gemini" and (signature := piece.part.get("thoughtSignature")):
-            # That of a generated image is as large as the image.
+            # The signature of a generated image is as large as the image itself.
             load = load.plus(Load(file_bytes=base64_chars(string_or_empty(signature))))
         self._count(location, load, expires_s)
 
@@ -263,8 +279,8 @@ class MediaFilter:
         self._note_rewrite(newest["seq"] or 0, self.messages[:-1])
 
     def _make_room(self, newest: int) -> None:
-        """Let the oldest files give way: down to half of each exceeded limit, but those of the
-        newest message only down to the limit."""
+        """Drop the oldest files until each exceeded limit is only half used. Files of the message
+        at index `newest` are dropped only as far as the limit itself requires."""
 
         def relieves(excess: Reason, location: _Location, load: Load, _: float) -> bool:
             share = 1.0 if location.number == newest else 0.5
@@ -277,7 +293,7 @@ class MediaFilter:
     def _drop_files(
         self, why: Reason, should_drop: Callable[[_Location, Load, float], bool]
     ) -> None:
-        """Leave out earlier files. They are asked in their order."""
+        """Drop each kept file for which `should_drop` returns True, checking the oldest first."""
         if not self._is_first:
             raise ChangesWindow
         files, self._files = self._files, []
@@ -291,7 +307,8 @@ class MediaFilter:
         self._expires_s = min((expires_s for *_, expires_s in self._files), default=inf)
 
     def _note_rewrite(self, seq: int, messages: Sequence[Message]) -> None:
-        """Documents that gave way were sources, and counted in the indexes of the others."""
+        """Record that earlier messages have changed, and check all citations again. Citations refer
+        to documents by index, so dropping a document shifts the indexes of later ones."""
         self.rewrites = *self._target.rewrites, Rewrite(0, seq)
         self._citations = citations = Citations(self.rewrites, self._format)
         for index, message in enumerate(messages):
@@ -302,14 +319,15 @@ class MediaFilter:
                     citations.add_sources(piece.part)
 
     def _send_as_text(self, location: _Location, text: str) -> None:
-        """From another format this is a conversion like any other, and no change."""
+        """Replace a file by its text. This is reported only if the message arrived in the request's
+        format; otherwise it is an ordinary part of the conversion."""
         is_native = source_format(location.piece.message) == self._format
         why = Reason("converted", "a file of text is sent as text") if is_native else None
         self._replace(location, _text(text), why)
 
     def _leave_out(self, location: _Location, piece: Piece, why: Reason) -> None:
         if piece.part["type"] == GENERATED_IMAGE:
-            # The item stays, as OpenAI refuses reasoning without the item that it led to.
+            # Keep the item, because OpenAI rejects reasoning without the item that followed it.
             self._replace(location, {**piece.part, "result": None}, why)
             return
         self._citations.lose(piece)
@@ -329,10 +347,11 @@ class MediaFilter:
             self._omitted.add_message(message, *why, position)
 
     def _with_output(self, result: Part, items: list[Part]) -> Part:
-        """A result with other items, in its own shape."""
+        """Return a tool result part with `items` as its output, in the shape of the part's
+        format."""
         is_text = all(item["type"] == "text" for item in items)
         output: Any = "\n".join(item["text"] for item in items) if is_text else items
-        # OpenAI's own tools take no other output than theirs.
+        # OpenAI's built-in tools accept only their own output, so this becomes a function's result.
         fields = {name: value for name, value in result.items() if name != "item"}
         if "state" in fields and is_text and self._format == "ai-sdk":
             fields.pop("output", None)  # No other state passes the tool's `outputSchema`.
@@ -343,7 +362,8 @@ class MediaFilter:
 
 
 def _are_plain(parts: list[Part]) -> bool:
-    """Whether every model takes the parts. Most are such, and need not be read into pieces."""
+    """Whether every model accepts these parts unchanged. That is true of most messages, which can
+    then skip parsing."""
     for part in parts:
         kind = part["type"]
         if kind == "text":
@@ -363,7 +383,7 @@ _EXPIRED = Reason("media_unreadable", "the file's URL has expired")
 
 
 def _time_s(message: Message) -> float:
-    """When a message came; 0 for a summary."""
+    """Return when a message was stored, in Unix seconds; 0 if it has no time, like a summary."""
     return unix_s(message["inserted_at"]) if "inserted_at" in message else 0
 
 
@@ -372,7 +392,7 @@ def _text(text: str) -> Part:
 
 
 def _is_object(arguments: Any) -> bool:
-    """Whether they are an object, or its JSON."""
+    """Whether tool arguments are an object, or a string that contains a JSON object."""
     if not isinstance(arguments, str):
         return isinstance(arguments, dict)
     try:
@@ -401,26 +421,28 @@ _TOOLS = {
     "file_citation": "file_search_call",
     "container_file_citation": "code_interpreter_call",
 }
-"""The items of OpenAI's responses that an annotation comes from."""
+"""Maps each type of Responses API annotation to the type of the tool call that produces it."""
 
 
 class _Source(NamedTuple):
+    """A document or search result that a citation can refer to."""
+
     title: str
     address: str
-    """Of a search result."""
+    """The `source` field of a search result, usually a URL; empty for a document."""
     text: str | None
-    """None for a file."""
+    """The source's text; None for a file whose text is unknown, such as a PDF."""
 
 
 class Citations(msgspec.Struct, array_like=True):
-    """Keeps a citation only while its source is in the window, and lets it point at that source.
+    """Tracks a window's citable sources, renumbers citations, and drops those whose source is gone.
 
-    Claude and Bedrock count documents and search results through the whole request. When one
-    leaves, an index that the model wrote points at another one, or at none, and the request is
-    refused. So the source is found again by its title and by the cited text. The text that has the
-    citation stays, and gets a note if it has lost all of them.
+    Claude and Bedrock number documents and search results across the whole request. When one is
+    evicted, an index that the model wrote points at the wrong source or at none, and the request is
+    rejected. So the source is looked up again by its title and the cited text. The citing text is
+    always kept, and gets a note if it has lost all its citations.
 
-    It has the sources of a window so far. A shallow copy goes on by itself.
+    A shallow copy is independent of the original.
     """
 
     _rewrites: tuple[Rewrite, ...]
@@ -443,17 +465,19 @@ class Citations(msgspec.Struct, array_like=True):
         return bool(self._source_bytes)
 
     def begin(self, message: Message) -> None:
-        """Go on with the next message."""
+        """Start the next message, and record whether any messages before it are missing."""
         if (seq := message["seq"]) is not None:
             self._has_gap = self._has_gap or seq != self._next_seq
             self._next_seq = seq + 1
 
     def lose(self, piece: Piece) -> None:
-        """Note a file that this model does not get, but the writer of a citation may have."""
+        """Record a dropped file. The author of a later citation may have seen it, so if it is a
+        document, the indexes in citations can no longer be trusted."""
         self._has_lost = self._has_lost or (piece.media is not None and piece.media.kind == "file")
 
     def add_sources(self, part: Part) -> None:
-        """Note a part that is sent if it is a source, and the sources in it if it is a result."""
+        """Record a part that is sent if it can be cited. For a tool result, record the sources in
+        it."""
         output = (
             part.get("output", part.get("content")) if part["type"] == "tool_result" else [part]
         )
@@ -488,7 +512,8 @@ class Citations(msgspec.Struct, array_like=True):
         return (source,)
 
     def checked(self, piece: Piece) -> Part:
-        """The part with the citations that have their source; itself if all of them do."""
+        """Return the piece's part with its citations renumbered, and without those whose source is
+        gone. Returns the same object if nothing changes."""
         part = piece.part
         if piece.kind != TEXT or len(part) == 2:
             return part
@@ -511,7 +536,7 @@ class Citations(msgspec.Struct, array_like=True):
         part = piece.part
         if cited and kept:
             return {**part, "bedrock": {"citationsContent": {**cited, name: kept}}}
-        # Another format has no citations, also while their source is there.
+        # Other formats drop all citations anyway, so only the message's own format gets the note.
         if not kept and source_format(piece.message) == self._format:
             part = {**part, "text": piece.text + CITATION_NOTE}
         if kept or name == "annotations":
@@ -533,7 +558,7 @@ class Citations(msgspec.Struct, array_like=True):
 
     def _renumbered(self, citation: Part, message: Message) -> Part | None:
         """The citation with the current index of its source; None if the source is gone."""
-        # Bedrock has the index one level further in.
+        # Bedrock nests the index one level deeper.
         place, location = next(iter(object_or_empty(citation.get("location")).items()), ("", None))
         holder = location if isinstance(location, dict) else citation
         name = next((name for name in _INDEXES if type(holder.get(name)) is int), None)
@@ -550,7 +575,8 @@ class Citations(msgspec.Struct, array_like=True):
     def _index(
         self, sources: tuple[_Source, ...], given: int, citation: Part, message: Message
     ) -> int | None:
-        """Where the source of a citation is now. None if it left, or if that is not certain."""
+        """Return the current index of the source that a citation refers to by the index `given`.
+        Returns None if the source is gone, or cannot be identified with certainty."""
         if 0 <= given < len(sources) and self._has_same_sources(message):
             return given
         by_text, by_title = _matching_sources(sources, citation)
@@ -559,7 +585,7 @@ class Citations(msgspec.Struct, array_like=True):
         return by_title[0] if len(by_title) == 1 else None
 
     def _has_same_sources(self, message: Message) -> bool:
-        """Whether the sources before the message are those that its writer got."""
+        """Whether the sources before a message are still exactly those that its author saw."""
         if self._has_lost:
             return False
         seq = message["seq"]
@@ -588,7 +614,7 @@ def _matching_sources(sources: Sequence[_Source], citation: Part) -> tuple[list[
 
 
 def _joined(content: Any) -> str:
-    """A text, or the texts of blocks."""
+    """Return a string unchanged, or the concatenated texts of a list of content blocks."""
     if not isinstance(content, list):
         return string_or_empty(content)
     return "".join(string_or_empty(object_or_empty(each).get("text")) for each in content)
@@ -606,12 +632,12 @@ _SUMMARY_FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
 def as_model_reads(
     messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
 ) -> Sequence[Message]:
-    """The messages themselves if the model reads their newest summary, or if they have none. Else
-    Claude's summary is a text, and the messages without cost before it are left out.
+    """Return the messages, adapted if the model cannot read the newest provider summary among them.
 
-    Such a summary is Claude's `compaction` block or OpenAI's `compaction` item. A window counts
-    nothing for the messages that it stands for, because its provider ignores them. No other
-    provider would, so it does not get them.
+    A provider summary is Claude's `compaction` block or OpenAI's `compaction` item. Its provider
+    ignores the messages before it, so the window counts no tokens for them. Any other provider
+    would read those messages, so they are dropped for it. Claude's summary then becomes plain text,
+    and OpenAI's is dropped. Raises `ChangesWindow` if that affects finalized messages.
     """
     found = _newest_summary(messages)
     if found is None:
@@ -651,7 +677,7 @@ def _with_summary_as_text(message: Message, position: int, omitted: Omissions) -
     """The message from its summary part onward. Claude's summary becomes ordinary text. OpenAI's
     is encrypted, so it is dropped."""
     part = message["parts"][position]
-    # Blank parts keep the positions that `omitted` names.
+    # Blank parts replace those before the summary, so that the indexes in `omitted` stay correct.
     parts = [{"type": "text", "text": ""}] * position + message["parts"][position:]
     text = str(part.get("content") or part["text"]) if summary_provider(part) == "anthropic" else ""
     parts[position] = {"type": "text", "text": text}
@@ -662,7 +688,7 @@ def _with_summary_as_text(message: Message, position: int, omitted: Omissions) -
 
 
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
-    """The positions of its message and of its part."""
+    """Return the message index and part index of the newest provider summary, or None."""
     for index in reversed(range(len(messages))):
         found = None
         for position, part in enumerate(messages[index]["parts"]):

@@ -1,12 +1,12 @@
-"""The settings `instructions` and `tools` as the preamble of a request in each format.
+"""Writes the `instructions` and `tools` settings into a request, in any format.
 
-The instructions are its first system message. Tools come as definitions in the shape of any SDK.
+The instructions become the first system message. Tools can be defined in the format of any SDK.
 
     write_tools([{"name": "ping", "input_schema": {"type": "object"}}], "openai", set(), omitted)
     # {"tools": [{"type": "function", "function": {"name": "ping", "parameters": {…}}}]}
 
-A tool goes back unchanged in the format that it came in. For another format a function is
-converted, and a tool that its provider runs is left out. `omitted` names all that is lost.
+A tool that is already in the request's format is sent unchanged. Otherwise a function is converted,
+and a hosted tool (one that its provider runs) is dropped. `omitted` reports every loss.
 
 Sources: the types of openai 3.72.0, anthropic 2.23.0, google-genai 3.10.0 and ai 7.1.5, the
 `ToolConfiguration` of Bedrock's Converse API, and `Tool` of MCP 2025-11-25.
@@ -28,7 +28,8 @@ Json = dict[str, Any]
 
 CHAT, RESPONSES, AI_SDK = "openai", "openai-responses", "ai-sdk"
 _SHAPES = {"langchain": CHAT, "ai-sdk-model": AI_SDK}
-"""Formats that take the tools of another one."""
+"""Maps each format that has no tool definitions of its own to the format whose definitions it
+uses."""
 
 _SCHEMAS = (
     *("parametersJsonSchema", "parameters_json_schema"),
@@ -46,30 +47,33 @@ _RESPONSES_TYPES = re.compile(
 
 
 class Function(msgspec.Struct, frozen=True):
-    """A tool that the app runs, as all formats have it."""
+    """The format-independent definition of a function: a tool that the app runs."""
 
     name: str
     description: str
     parameters: Json
-    """A JSON Schema of an object."""
+    """The JSON Schema of the function's arguments, which are an object."""
     others: Json
-    """The members that not every format has, such as `strict`."""
+    """The definition's remaining fields, which not every format supports, such as `strict`."""
 
 
 class Tool(msgspec.Struct, frozen=True):
-    """One element of the setting."""
+    """One parsed entry of the `tools` setting."""
 
     given: Json
+    """The definition as the client gave it."""
     formats: tuple[str, ...]
-    """Those that take it as it is."""
+    """The formats that accept the definition unchanged."""
     functions: tuple[Function, ...] = ()
-    """Several in a group: Gemini's declarations, or OpenAI's namespace."""
+    """The functions that the entry defines. Gemini's `functionDeclarations` and OpenAI's namespaces
+    can contain several."""
     hosted: Json = {}
-    """What is no function: a tool that only its provider knows."""
+    """The part of the definition that is not a function, such as a tool that the provider runs. It
+    cannot be converted to another format."""
 
 
 def check_instructions(instructions: str | list[dict[str, Any]]) -> None:
-    """Raises `FormatError` unless they are a text or a list of text blocks."""
+    """Raise `FormatError` unless the instructions are a string or a list of text blocks."""
     for position, block in enumerate([] if isinstance(instructions, str) else instructions):
         if block.get("type", "text") != "text" or not isinstance(block.get("text"), str):
             raise FormatError(
@@ -78,8 +82,11 @@ def check_instructions(instructions: str | list[dict[str, Any]]) -> None:
 
 
 def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
-    """The instructions as a message of a window. Blocks are Anthropic's, with `cache_control`.
-    The message is arranged like a stored one, so the model's rules for system text apply to it."""
+    """Convert the `instructions` setting to a system message.
+
+    The message is processed like a stored one, so the model's rules for system text apply to it. A
+    list is read as Anthropic's text blocks, which may have `cache_control`.
+    """
     is_text = isinstance(instructions, str)
     blocks = [{"text": instructions}] if isinstance(instructions, str) else instructions
     return {
@@ -94,8 +101,9 @@ def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
 
 
 def take_instructions(grouped: GroupedTurns) -> dict[str, str]:
-    """Take the instructions out of the turns, for a request with the field `instructions`. System
-    text that the arrangement has joined to them goes with them."""
+    """Remove the instructions' turn from `grouped`, and return it as the `instructions` field of a
+    Responses API request. Includes any system text that was merged into that turn. Returns an empty
+    dict if the first turn is not the instructions, or contains more than text."""
     pieces = grouped.turns[0].pieces if grouped.turns else []
     if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
         return {}
@@ -106,7 +114,8 @@ def take_instructions(grouped: GroupedTurns) -> dict[str, str]:
 
 
 def unwrapped(tools: Any) -> Any:
-    """The setting for what a client gave: Gemini's API also takes one tool in place of a list."""
+    """Normalize a client's `tools` value. Gemini's API accepts a single tool instead of a list, so
+    such a tool is wrapped in a list. Any other value is returned unchanged."""
     is_one = isinstance(tools, dict) and any(
         isinstance(tools.get(key), list) for key in _DECLARATIONS
     )
@@ -114,7 +123,8 @@ def unwrapped(tools: Any) -> Any:
 
 
 def check_tools(tools: list[Json] | dict[str, Json]) -> None:
-    """Raises `FormatError` for a tool that cannot be read, and for a name that comes twice."""
+    """Raise `FormatError` if a tool definition is invalid, or if two functions have the same
+    name."""
     names = set()
     for tool in read_tools(tools):
         for function in tool.functions:
@@ -125,7 +135,8 @@ def check_tools(tools: list[Json] | dict[str, Json]) -> None:
 
 
 def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
-    """The tools of a list, or of the AI SDK's object by name. Raises `FormatError`."""
+    """Parse tool definitions from a list, or from the AI SDK's mapping of names to tools. Raises
+    `FormatError` for an invalid definition."""
     is_set = isinstance(tools, dict)
     read = []
     for key, given in tools.items() if isinstance(tools, dict) else enumerate(tools):
@@ -133,7 +144,8 @@ def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
             read.append(_named(str(key), given) if is_set else _read(given))
         except FormatError as error:
             raise FormatError(f"tools[{key!r}] {error}") from None
-    # Both of OpenAI's APIs have tools that are only a type. They belong to the API of the others.
+    # A tool that is only a `type` is valid in both of OpenAI's APIs. Assume that it belongs to the
+    # same API as the functions in the list.
     known = {tool.formats for tool in read if tool.functions} & {(CHAT,), (RESPONSES,)}
     return [
         msgspec.structs.replace(tool, formats=next(iter(known)))
@@ -144,15 +156,19 @@ def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
 
 
 def deferring_format(tools: list[Json] | dict[str, Json]) -> str:
-    """The format in which functions with `defer_loading` stay unread; "" if there is none."""
+    """Return the format in which the functions with `defer_loading` are hidden from the model until
+    a tool search finds them. Returns "" if no function is deferred."""
     read = read_tools(tools)
     found = (t.formats for t in read for f in t.functions if f.others.get("defer_loading"))
     return next((each[0] for each in found if each in (("anthropic",), (RESPONSES,))), "")
 
 
 def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[Json]:
-    """What a model reads of the tools, for `tokens.count_tools`. With their `deferring_format`,
-    deferred functions cost nothing until a search finds them."""
+    """Return the content of the tool definitions that a model reads, for `tokens.count_tools`.
+
+    If `format` is the tools' `deferring_format`, deferred functions are left out, because they cost
+    no tokens until a tool search finds them.
+    """
     found = []
     for tool in read_tools(tools):
         for function in tool.functions:
@@ -166,7 +182,8 @@ def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[J
 
 
 def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
-    """The `definitions` that Claude reads only where a `tool_reference` names them."""
+    """Return the `definitions` of Claude's deferred tools, which the model reads only where a
+    `tool_reference` block names them."""
     deferred = [
         tool.given
         for tool in read_tools(tools)
@@ -176,8 +193,9 @@ def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
 
 
 def referenced_tools(block: Any) -> set[str]:
-    """The names of the tools that a block loads for Claude: a result of the app's or of Anthropic's
-    tool search, a `tool_addition`, or a `compaction` with such additions."""
+    """Return the names of the deferred tools that a content block loads for Claude. The block can
+    be the result of a tool search (the app's or Anthropic's), a `tool_addition`, or a `compaction`
+    that contains such additions."""
     if isinstance(block, list):
         return {name for each in block for name in referenced_tools(each)}
     if not isinstance(block, dict) or block.get("type") == "tool_removal":
@@ -188,10 +206,10 @@ def referenced_tools(block: Any) -> set[str]:
 
 
 def unchanged_names(tools: list[Json] | dict[str, Json], format: str, rules: Rules) -> set[str]:
-    """The names of the functions whose definitions go into the request as they were given.
+    """Return the names of the functions whose definitions are sent unchanged.
 
-    Those are the definitions in the request's own format, unless the provider is known to refuse
-    the name. Calls of these functions keep their names too.
+    These are the definitions that are already in the request's format, unless the provider is known
+    to reject the name. Calls to these functions keep their names too.
     """
     shape = _SHAPES.get(format, format)
     is_strict = rules.strict_tool_names and shape != "gemini"
@@ -207,8 +225,8 @@ def unchanged_names(tools: list[Json] | dict[str, Json], format: str, rules: Rul
 def write_tools(
     tools: list[Json] | dict[str, Json], format: str, unchanged: Set[str], omitted: Omissions
 ) -> Json:
-    """The fields of a request that define these tools; empty if no tool is left. `unchanged` is
-    the result of `unchanged_names`."""
+    """Return the request fields that define the tools in `format`; empty if no tool can be sent.
+    `unchanged` is the result of `unchanged_names`."""
     shape, read = _SHAPES.get(format, format), read_tools(tools)
     is_unchanged = [
         shape in tool.formats and all(function.name in unchanged for function in tool.functions)
@@ -244,7 +262,8 @@ def _request_fields(written: list[Json], shape: str) -> Json:
 
 
 def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[str, str]:
-    """The app's own name of each function, by the name that `write_tools` gives it."""
+    """Map each function's name in the request, as `write_tools` writes it, to the app's name for
+    it. Converted functions with a namespace are not included."""
     names = {name: name for name in unchanged}
     for tool in read_tools(tools):
         for function in tool.functions:
@@ -255,7 +274,7 @@ def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[
 
 
 def count_breakpoints(written: Json) -> int:
-    """The marks for the prompt cache in what `write_tools` gave."""
+    """Count the cache breakpoints in the result of `write_tools`."""
     tools = written.get("toolConfig", written).get("tools")
     if not isinstance(tools, list):
         return 0
@@ -266,7 +285,7 @@ def count_breakpoints(written: Json) -> int:
 
 
 def _named(name: str, given: Any) -> Tool:
-    """A member of the AI SDK's `ToolSet`."""
+    """Parse one entry of the AI SDK's `ToolSet`, which maps names to tools."""
     if not isinstance(given, dict):
         raise FormatError("is no tool. Give the list of tools itself.")
     if str(given.get("type")).startswith("provider"):
@@ -277,6 +296,7 @@ def _named(name: str, given: Any) -> Tool:
 
 
 def _read(given: Json) -> Tool:
+    """Parse one entry of a list of tools, and detect its format. Raises `FormatError`."""
     kind = given.get("type")
     if kind is not None and not isinstance(kind, str):
         raise FormatError("has a `type` that is no string.")
@@ -328,7 +348,7 @@ def _namespace(given: Json) -> Tool:
 
 
 def _owners(kind: str, given: Json) -> tuple[str, ...]:
-    """The formats that may know a type of tool."""
+    """Return the formats that may support a tool whose `type` is `kind`."""
     if _CLAUDE_TYPES.fullmatch(kind):
         return ("anthropic",)
     if kind.startswith("provider") and isinstance(given.get("name"), str):
@@ -357,7 +377,8 @@ def _function(fields: Json) -> Function:
 
 
 def _json_schema(schema: Any) -> Any:
-    """The JSON Schema for Gemini's `Schema`, a subset of OpenAPI 3.0, in either spelling."""
+    """Convert Gemini's `Schema`, a subset of OpenAPI 3.0, to JSON Schema. Its keys may be in
+    camelCase or snake_case."""
     if not isinstance(schema, dict):
         return [_json_schema(each) for each in schema] if isinstance(schema, list) else schema
     converted: Json = {}
@@ -393,7 +414,7 @@ def _objects(given: Json, key: str) -> list[Json]:
 
 
 def _without(fields: Json, *names: str) -> Json:
-    """The other members that have a value. SDKs dump absent ones as null."""
+    """Return the fields except `names` and nulls. SDKs serialize absent fields as null."""
     return {key: value for key, value in fields.items() if key not in names and value is not None}
 
 
@@ -421,7 +442,8 @@ def _converted_tool(
 def _converted(
     function: Function, tool: Tool, shape: str, names: set[str], losses: list[Reason]
 ) -> Json | None:
-    """A function in another shape. Adds its name to those that are taken, and what it loses."""
+    """Convert a function's definition to the format `shape`; None if its name is already in
+    `names`. Adds the name to `names`, and appends all that the conversion loses to `losses`."""
     name = _sent_name(function)
     if name in names:
         losses.append(
@@ -442,7 +464,7 @@ def _converted(
 
 
 def _sent_name(function: Function) -> str:
-    """As in the calls of the window."""
+    """Return a converted function's name in the request, which its tool calls use too."""
     return qualified_name(function.others.get("namespace"), function.name)
 
 

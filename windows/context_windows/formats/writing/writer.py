@@ -1,4 +1,5 @@
-"""Writes a window for a provider, and goes on where it stopped when the window has grown.
+"""Writes a window as a provider's request, incrementally: as the window grows, only its end is
+written again. Messages whose output can be reused are called finalized.
 
     writer = begin("anthropic", "claude-opus-4-5", instructions="Be brief.")
     step = writer.write(messages)
@@ -6,13 +7,15 @@
     later = step.writer.write([*messages[step.finalized_messages :], new])
     # The request is step.finalized, later.finalized, and then later.rest.
 
-The caller's duties:
-1. Keep `Step.finalized` and `Step.writer`. Give that writer the messages behind the settled ones.
-2. Begin again if a settled message changes, or an argument of `begin`.
-3. Begin again if `write` returns None. The first call must then get at least all messages that
-   were given so far. A writer from `begin` never returns None.
+The caller must:
+1. Keep `Step.finalized` and `Step.writer`, and pass that writer the messages after the finalized
+   ones.
+2. Call `begin` again if a finalized message or an argument of `begin` changes.
+3. Call `begin` again if `write` returns None. The first `write` must then get at least all the
+   messages that were given so far. A writer that comes directly from `begin` never returns None.
 
-A large window can be given in slices. After None, or if nothing was settled, double the slice.
+A large window can be passed in slices. Double the slice if `write` returns None or finalizes
+nothing.
 """
 
 import dataclasses
@@ -64,68 +67,75 @@ from context_windows.models.catalog import Model
 
 
 class ProviderWindow(NamedTuple):
-    """What a provider's client takes.
+    """A window written as a request, ready for a provider's SDK.
 
-    `body` holds the client's own arguments, such as `system` and `messages`. `omitted` names all
-    that is left out, changed or added: `[{"seq", "part", "code", "why"}]`, `part` being the
-    position in the message, or None, and `code` an `OmissionCode`.
-    A model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
+    `body` holds the SDK's arguments, such as `system` and `messages`. `omitted` lists everything
+    that was dropped, changed or added, as `{"seq", "part", "code", "why"}`: the message's sequence
+    number, the part's index or None, an `OmissionCode`, and an explanation.
+
+    The model can answer only if `waits_for` is empty and `ends_with` is not "assistant".
     """
 
     body: dict[str, Any]
     omitted: list[dict[str, Any]]
     waits_for: Sequence[str] = ()
-    """Ids of the calls at the end that have no result yet, as the body has them."""
+    """The ids, as written in `body`, of the tool calls at the end that have no result yet."""
     waiting_calls: Sequence[dict[str, Any]] = ()
-    """The same calls as the app runs and answers them: `{"id", "name", "input"}`. Where a provider
-    takes no such id or name, the body has another."""
+    """The tool calls that have no result yet, as `{"id", "name", "input"}`. These are the ids and
+    names that the app uses; `body` has different ones if the provider would reject them."""
     ends_with: str = ""
-    """Who speaks last, but for system text behind it: "user" (also by results), "assistant",
-    "system" if there is nothing else, or ""."""
+    """The last speaker, ignoring trailing system text: "user" (which includes tool results) or
+    "assistant". It is "system" if there is only system text, and "" if there are no messages."""
 
 
 class Written(msgspec.Struct, frozen=True):
-    """A part of a request. It may share objects with the messages, so it must not be changed."""
+    """A consecutive section of a written request. It may share objects with the stored messages, so
+    it must not be mutated."""
 
     fields: dict[str, Any] = {}
-    """Members of the request other than its list, such as `system` and `tools`. Each is in one
-    part of a request only."""
+    """The request's fields other than its list of messages, such as `system` and `tools`. Each
+    field appears in only one section of a request."""
     elements: list[Any] = []
-    """Of the list that `Writer.list_name` names."""
+    """This section's entries in the request's list of messages, which `Writer.list_name` names."""
     omitted: list[dict[str, Any]] = []
-    """As in `ProviderWindow`."""
+    """The content that was dropped, changed or added in this section. See `ProviderWindow`."""
 
 
 class Step(msgspec.Struct, frozen=True):
-    """What one call of `Writer.write` adds to a request."""
+    """The result of one `Writer.write`: newly finalized output, and the request's provisional
+    end."""
 
     writer: "Writer"
-    """It stands behind the settled messages."""
+    """The writer's state after the finalized messages. Use it for the next `write`."""
     finalized_messages: int
-    """How many of the given messages are settled. The last one never is."""
+    """The number of the given messages that are now finalized. The last message never is."""
     finalized: Written
-    """It follows what earlier steps have settled. It may have members though no message is
-    settled."""
+    """The newly finalized output, to be appended to the finalized output of earlier steps. It can
+    contain fields, such as `tools`, even if no message was finalized."""
     rest: Written
-    """The end of the request. The next step replaces it."""
+    """The output for the messages that are not finalized. The next step replaces it."""
     waits_for: Sequence[str] = ()
+    """The ids, as written in the request, of the tool calls at its end that have no result yet."""
     waiting_calls: Sequence[dict[str, Any]] = ()
+    """The tool calls that have no result yet. See `ProviderWindow.waiting_calls`."""
     ends_with: str = ""
-    """These three are of the whole request, as in `ProviderWindow`."""
+    """The last speaker in the whole request. See `ProviderWindow.ends_with`."""
 
 
 class _Run(msgspec.Struct):
-    """The messages between two seams, written but for the limit of cache marks."""
+    """The output for a consecutive run of messages, before cache breakpoints are limited or
+    added."""
 
     writer: "Writer"
-    """It stands behind them."""
+    """The writer's state after the run's messages."""
     grouped: GroupedTurns
     body: dict[str, Any]
     omitted: Omissions
 
 
 class _Saved(msgspec.Struct, array_like=True):
-    """A writer without what `begin` gives it, and with a checksum in place of `Boundary.calls`."""
+    """The serialized state of a `Writer`. It leaves out all that `begin` can recreate, and stores a
+    checksum instead of the tool call ids in `Boundary.calls`."""
 
     rewrites: tuple[Rewrite, ...]
     boundary: Boundary
@@ -138,8 +148,11 @@ class _Saved(msgspec.Struct, array_like=True):
 
 
 class Writer(msgspec.Struct, frozen=True):
-    """A position in a window, with what later messages depend on. It never changes, so it can be
-    used any number of times."""
+    """Writes a window's messages as a request, starting from a fixed position in the window.
+
+    A writer holds the state that the earlier messages have left. It is immutable, so it can be used
+    any number of times. `begin` creates the first writer, and each `Step` contains the next.
+    """
 
     _target: Target
     _measure: Measure
@@ -148,11 +161,12 @@ class Writer(msgspec.Struct, frozen=True):
     _repairs: Repairs
     _taken: Taken | None = None
     _instructions: Message | None = None
-    """Until they are settled."""
+    """The `instructions` setting as a system message; None once it is finalized."""
     _tools: Written | None = None
-    """Until the first step."""
+    """The written tool definitions; None once the first step has returned them."""
     _unplaced: frozenset[Entry] = frozenset()
-    """Entries of `omitted` for summaries, which have no seq. They stand last, and each once."""
+    """The entries of `omitted` for messages without a sequence number, such as summaries. They are
+    listed last, without duplicates."""
     _breakpoints: Breakpoints = Breakpoints()
 
     @property
@@ -161,19 +175,20 @@ class Writer(msgspec.Struct, frozen=True):
 
     @property
     def list_name(self) -> str:
-        """The member of the request that has the elements."""
+        """The name of the request field that holds the messages, such as "messages" or
+        "contents"."""
         return LISTS.get(self.format, "messages")
 
     @property
     def size_bytes(self) -> int:
-        """An estimate of the memory that a step's writer keeps."""
+        """An estimate of the memory that this writer keeps alive, if it came from a `Step`."""
         sources = self._taken.citations.size_bytes if self._taken else 0
         instructions = len(compact(self._instructions)) if self._instructions else 0
         return 1500 + self._boundary.size_bytes + sources + instructions
 
     def saved(self) -> bytes | None:
-        """The position behind a settled message, for `restored`. None if it has words of a
-        message: the titles and texts of documents."""
+        """Serialize the state after a finalized message, for `restored`. Returns None if the state
+        contains message content, namely the titles and texts of citable documents."""
         if self._taken and self._taken.citations.has_sources:
             return None
         saved = _Saved(
@@ -189,8 +204,12 @@ class Writer(msgspec.Struct, frozen=True):
         return msgspec.msgpack.encode(saved)
 
     def restored(self, packed: bytes, call_ids: Iterable[str]) -> "Writer | None":
-        """This writer from `begin`, moved to a position that one with the same arguments has
-        `saved`. `call_ids` are those of the calls before it; None if the writer saw others."""
+        """Return a writer at the position that `saved` serialized as `packed`.
+
+        Call this on a new writer from `begin`, with the same arguments as the saved writer had.
+        `call_ids` are the ids of the tool calls before that position. Returns None if they differ
+        from the ids that the saved writer saw.
+        """
         saved = msgspec.msgpack.decode(packed, type=_Saved)
         if saved.calls_checksum:
             saved.boundary.calls = Counts().plus(call_ids)
@@ -204,8 +223,9 @@ class Writer(msgspec.Struct, frozen=True):
         )
 
     def write(self, messages: Sequence[Message], finalize_max: int | None = None) -> Step | None:
-        """Write the messages from this position on. Only the first `finalize_max` may be settled.
-        None if they change what is settled."""
+        """Write the messages that follow this writer's position, and finalize at most
+        `finalize_max` of them. Returns None if they would change output that is already
+        finalized."""
         last = max(0, len(messages) - 1)
         last = last if finalize_max is None else min(last, finalize_max)
         if self.format == PARTS:
@@ -242,7 +262,7 @@ class Writer(msgspec.Struct, frozen=True):
         if media_filter.rewrites is not target.rewrites:
             target = target._replace(rewrites=media_filter.rewrites)
         grouped = group_turns(media_filter.messages, target, boundary, omitted)
-        # The field for instructions cannot have a mark.
+        # The Responses API's `instructions` field cannot carry a cache breakpoint.
         has_field = target.format == "openai-responses" and not self._breakpoints.provider
         field = take_instructions(grouped) if has_field else {}
         body = field | DIALECTS[target.format].build_body(grouped, target.rules, omitted)
@@ -250,7 +270,8 @@ class Writer(msgspec.Struct, frozen=True):
         return _Run(replace(writer, _breakpoints=self._breakpoints), grouped, body, omitted)
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
-        """The step that settles the `count` messages of `finalizing`. Raises `CrossesBoundary`."""
+        """Build a `Step` from the run to finalize, which has `count` messages, and the run after
+        it. Raises `CrossesBoundary`."""
         room = self._room
         breakpoint_blocks = finalizing.grouped.breakpoint_blocks if finalizing else ()
         if breakpoint_blocks or end.grouped.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
@@ -279,8 +300,8 @@ class Writer(msgspec.Struct, frozen=True):
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
-        """Put our cache marks into the bodies. Returns the state behind `finalizing`. Raises
-        `CrossesBoundary`."""
+        """Add cache breakpoints to the bodies of both runs, in place. Returns the state after
+        `finalizing`. Raises `CrossesBoundary`."""
         name, is_first = self.list_name, not self._boundary.has_begun
         first = (finalizing or end).body
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
@@ -297,8 +318,9 @@ class Writer(msgspec.Struct, frozen=True):
         return breakpoints
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
-        """What a run from this position adds to the request, and all entries without a seq. The
-        others stand in the order of their messages, which does not depend on the seams."""
+        """Return the output of a run that starts at this writer's position, and all entries of
+        `omitted` so far that have no sequence number. The other entries are in the output, sorted
+        by message, so that their order does not depend on where the window was split."""
         elements = run.body.pop(self.list_name)
         fields = {} if self._boundary.has_begun else run.body
         if not (entries := run.omitted.entries()):
@@ -309,7 +331,7 @@ class Writer(msgspec.Struct, frozen=True):
 
 
 _WITH_BREAKPOINTS = ("anthropic", "bedrock")
-"""Formats whose dialects report cache marks."""
+"""The formats whose dialects list the app's cache breakpoints, so that these can be limited."""
 
 
 def begin(
@@ -324,10 +346,15 @@ def begin(
     images_max: int | None = None,
     cache_marks: bool = False,
 ) -> Writer:
-    """A writer at the beginning of a window with these `rewrites`, for the provider of `model`.
-    `instructions` and `tools` are the settings as they were given. Without `measure`, no file has
-    too many pixels or pages. `alias` is the app's name for `model`. With `cache_marks`, the
-    request has those that its provider needs. Raises `FormatError` for an unknown format."""
+    """Create a `Writer` at the start of a window. Raises `FormatError` for an unknown format.
+
+    - `rewrites`: the changes that were made to the window's earlier messages, such as compactions.
+    - `instructions` and `tools`: the settings, as the client gave them.
+    - `measure`: returns the size of an image or PDF. Without it, pixels and pages are not limited.
+    - `alias`: the app's own name for `model`.
+    - `images_max`: the maximum number of images that the model's server accepts.
+    - `cache_marks`: whether to add the cache breakpoints that the provider needs.
+    """
     if format == PARTS:
         return Writer(Target(HISTORY, format=format), measure, Boundary(), Room(0), Repairs())
     find_dialect(format)
@@ -401,8 +428,8 @@ def _repaired_tools(tools: Any, target: Target, repairs: Repairs, omitted: Omiss
 def write_window(
     messages: Sequence[Message], format: str, *arguments: Any, **settings: Any
 ) -> ProviderWindow:
-    """The messages of a whole window as a provider accepts them. The other arguments are those of
-    `begin`."""
+    """Write a whole window as a request that the provider accepts. The remaining arguments are
+    passed to `begin`."""
     writer = begin(format, *arguments, **settings)
     step = writer.write(messages, finalize_max=0)
     assert step is not None
@@ -421,6 +448,7 @@ def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
 
 
 def _for_app(call: Piece, target: Target) -> dict[str, Any]:
+    """Describe a waiting tool call with the id and the tool name that the app uses."""
     pieces = to_pieces({**call.message, "parts": [call.part]})
     stored = next(piece for piece in pieces if piece.kind == CALL)
     value = anthropic.input_object(stored.value)
