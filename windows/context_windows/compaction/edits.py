@@ -106,12 +106,13 @@ class ClearMedia:
         old = [
             (position, part)
             for position, part in found[: max(0, len(found) - self.keep_last)]
-            if not analysis.unit_of[position].floor and _gains(as_message(items[position]), part)
+            if not analysis.unit_of[position].floor
+            and _stripping_saves_tokens(as_message(items[position]), part)
         ]
         return stripped(items, analysis, old) if old else None
 
 
-def _gains(item: MessageItem, part: int) -> bool:
+def _stripping_saves_tokens(item: MessageItem, part: int) -> bool:
     bare = cost(item.parts[part], False, is_stripped=True)
     return bare < item.part_tokens(part)
 
@@ -150,45 +151,54 @@ class SkipParts:
     def _skip_unit(
         self, items: Sequence[Item], unit: Unit, is_finished: bool, result: dict[int, Item | None]
     ) -> None:
+        """Record the unit's changed items in `result`, by position. None marks a removed item."""
         pairs = self._skippable_calls(items, unit)
-        gone: dict[int, list[int]] = {}
-        tagged: dict[int, list[int]] = {}
-        thoughts: list[tuple[int, int]] = []
-        skips_tags = is_finished and (
-            "reasoning".startswith(self.kinds) or "thinking" in self.kinds
-        )
         for position in unit.positions:
             item = items[position]
-            if type(item) is MarkerItem:
-                if pairs.get(item.call_id):
-                    result[position] = None
-                continue
-            if type(item) is not MessageItem:
-                continue
-            for part, info in item.active_parts():
-                leaves = self._leaves(info, pairs, is_finished)
-                if skips_tags and info.kind == TEXT and item.role == "assistant":
-                    leaves |= info.type == THOUGHTS_ALONE
-                    if info.bare_tokens and _gains(item, part):
-                        tagged.setdefault(position, []).append(part)
-                if leaves:
-                    gone.setdefault(position, []).append(part)
-                if info.kind == REASONING:
-                    thoughts += [] if leaves else [(position, part)]
-                elif not info.is_unseen():
-                    # OpenAI refuses reasoning without the item that it led to.
-                    for position_before, thought in thoughts if leaves else ():
-                        gone.setdefault(position_before, []).append(thought)
-                    thoughts = []
-        for position in gone | tagged:
+            if type(item) is MarkerItem and pairs.get(item.call_id):
+                result[position] = None
+        skipped, tagged = self._choose_parts(items, unit, pairs, is_finished)
+        for position in skipped | tagged:
             rest = edited(
                 as_message(items[position]),
-                skipped=gone.get(position, ()),
+                skipped=skipped.get(position, ()),
                 stripped=tagged.get(position, ()),
             )
             result[position] = None if rest.is_blank() else rest
 
-    def _leaves(self, part: PartInfo, pairs: Mapping[str, bool], is_finished: bool) -> bool:
+    def _choose_parts(
+        self, items: Sequence[Item], unit: Unit, pairs: Mapping[str, bool], is_finished: bool
+    ) -> tuple[dict[int, list[int]], dict[int, list[int]]]:
+        """Return the parts to remove, and the text parts that only lose their `<think>` tags.
+        Both map the position of an item to positions of its parts."""
+        skipped: dict[int, list[int]] = {}
+        tagged: dict[int, list[int]] = {}
+        kept_reasoning: list[tuple[int, int]] = []
+        skips_tags = self._skips_reasoning_tags(is_finished)
+        for position, item, part, info in _message_parts(items, unit):
+            is_skipped = self._is_skipped(info, pairs, is_finished)
+            if skips_tags and info.kind == TEXT and item.role == "assistant":
+                is_skipped = is_skipped or info.type == THOUGHTS_ALONE
+                if info.bare_tokens and _stripping_saves_tokens(item, part):
+                    tagged.setdefault(position, []).append(part)
+            if is_skipped:
+                skipped.setdefault(position, []).append(part)
+            if info.kind == REASONING:
+                if not is_skipped:
+                    kept_reasoning.append((position, part))
+            elif not info.is_unseen():
+                if is_skipped:
+                    # OpenAI rejects reasoning without the output that it led to.
+                    for earlier_position, earlier_part in kept_reasoning:
+                        skipped.setdefault(earlier_position, []).append(earlier_part)
+                kept_reasoning = []
+        return skipped, tagged
+
+    def _skips_reasoning_tags(self, is_finished: bool) -> bool:
+        """Whether reasoning that a model wrote into its text, in tags, is removed from a turn."""
+        return is_finished and ("reasoning".startswith(self.kinds) or "thinking" in self.kinds)
+
+    def _is_skipped(self, part: PartInfo, pairs: Mapping[str, bool], is_finished: bool) -> bool:
         if not part.type.startswith(self.kinds):
             return False
         if part.kind in (CALL, RESULT, CALL_AND_RESULT):
@@ -208,3 +218,14 @@ class SkipParts:
                     fits = type(item) is MessageItem and part.type.startswith(self.kinds)
                     matches[part.call_id] = matches.get(part.call_id, True) and fits
         return matches
+
+
+def _message_parts(
+    items: Sequence[Item], unit: Unit
+) -> Iterator[tuple[int, MessageItem, int, PartInfo]]:
+    """Yield (item position, item, part position, part) for each part of the unit's messages."""
+    for position in unit.positions:
+        item = items[position]
+        if type(item) is MessageItem:
+            for part, info in item.active_parts():
+                yield position, item, part, info

@@ -61,61 +61,103 @@ class Goal:
 def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
     """Bring the window to its goal, or to its floor. Returns the messages that left."""
     items = window.items
-    body = start = window.tokens - window.prefix_tokens
-    counted, size = analysis.counted, window.size_bytes
-    gone: set[int] = set()
-    cuts: Shortening | None = None
-    groups = _eviction_order(items, analysis)
-    if goal.has_whole_steps:
-        groups = deque(step_order(items, analysis, groups))
-    if goal.keeps_summaries:
-        groups = deque(sorted(groups, key=lambda group: group[0].summary))
-    while groups:
-        is_tokens_alone = goal.allows(counted, len(items) - len(gone), size)
-        if is_tokens_alone and body <= goal.tokens:
-            break
-        group = groups.popleft()
-        if (
-            goal.keeps_summaries
-            and group[0].summary
-            and is_tokens_alone
-            and body <= goal.tokens_max
-        ):
-            break
-        positions = [position for unit in group for position in unit.positions]
-        rest = body - sum([unit.tokens for unit in group])
-        is_too_little = is_tokens_alone and rest < goal.tokens_min
-        if goal.has_whole_steps and is_step(items, group):
-            if is_too_little and body <= WHOLE_STEP_TRIGGER * goal.tokens_max:
-                break
-        elif is_too_little or not groups:
-            pieces = _thinning_order(items, group)
-            if len(pieces) == 1 and is_tokens_alone:
-                tried = shorten(items, positions, goal.tokens - rest)
-                if rest + tried.tokens <= (goal.tokens_max if is_too_little else goal.tokens):
-                    cuts = tried
-                    break
-                if is_too_little:
-                    # The answer matters more than its question. Without the answer the question
-                    # would look open, so it stays alone only if it is open.
-                    answer = shorten(items, pieces[0][-1].positions, 0).tokens
-                    if rest + answer <= goal.tokens_max:
-                        pieces = [[unit] for unit in pieces[0]]
-                    elif not items[pieces[0][-1].positions[-1]].is_answer():
-                        pieces = [[unit] for unit in reversed(pieces[0])]
-            if len(pieces) > 1:
-                groups.extendleft(reversed(pieces))
-                continue
-        gone.update(positions)
-        body = rest
-        counted -= len(positions)
-        size -= window_bytes([items[position] for position in positions])
+    eviction = _Eviction(window, analysis, goal)
+    eviction.choose()
+    evicted, cuts = eviction.evicted, eviction.cuts
     if cuts is not None and cuts.depths:
         new = cuts.applied(items)
-        window.replace_items([item for position, item in enumerate(new) if position not in gone])
-    elif gone:
-        window.drop(gone, start - body)
-    return tuple(merged((items[position].seq, items[position].to_seq) for position in gone))
+        window.replace_items([item for position, item in enumerate(new) if position not in evicted])
+    elif evicted:
+        window.drop(evicted, window.tokens - window.prefix_tokens - eviction.body_tokens)
+    return tuple(merged((items[position].seq, items[position].to_seq) for position in evicted))
+
+
+class _Eviction:
+    """Chooses the items to evict and the parts to truncate, without changing the window."""
+
+    def __init__(self, window: Window, analysis: Analysis, goal: Goal) -> None:
+        self.evicted: set[int] = set()
+        """The positions of the items that are chosen for eviction."""
+        self.cuts: Shortening | None = None
+        """The truncation that lets the last examined group stay. Setting it ends the search."""
+        self.body_tokens = window.tokens - window.prefix_tokens
+        """The tokens that remain without the evicted items, not counting the pinned prefix."""
+        self._items, self._goal = window.items, goal
+        self._counted, self._size_bytes = analysis.counted, window.size_bytes
+        self._groups = _eviction_order(self._items, analysis)
+        if goal.has_whole_steps:
+            self._groups = deque(step_order(self._items, analysis, self._groups))
+        if goal.keeps_summaries:
+            self._groups = deque(sorted(self._groups, key=lambda group: group[0].summary))
+
+    def choose(self) -> None:
+        """Evict one group of units after another, until the goal is met or no group remains."""
+        items, goal = self._items, self._goal
+        while self._groups and self.cuts is None:
+            group = self._groups.popleft()
+            meets_other_limits = goal.allows(
+                self._counted, len(items) - len(self.evicted), self._size_bytes
+            )
+            if meets_other_limits and self._meets_token_goal(group):
+                return
+            rest_tokens = self.body_tokens - sum([unit.tokens for unit in group])
+            leaves_too_little = meets_other_limits and rest_tokens < goal.tokens_min
+            if goal.has_whole_steps and is_step(items, group):
+                # A step is never truncated, so it either stays above the goal or is evicted.
+                if leaves_too_little and self.body_tokens <= WHOLE_STEP_TRIGGER * goal.tokens_max:
+                    return
+                self._evict(group, rest_tokens)
+            elif leaves_too_little or not self._groups:
+                self._thin(group, rest_tokens, meets_other_limits)
+            else:
+                self._evict(group, rest_tokens)
+
+    def _meets_token_goal(self, next_group: list[Unit]) -> bool:
+        """Whether few enough tokens remain for `next_group` and all later groups to stay."""
+        goal = self._goal
+        if self.body_tokens <= goal.tokens:
+            return True
+        is_kept_summary = goal.keeps_summaries and next_group[0].summary
+        return is_kept_summary and self.body_tokens <= goal.tokens_max
+
+    def _thin(self, group: list[Unit], rest_tokens: int, meets_other_limits: bool) -> None:
+        """Try to keep some of a group, by splitting it into smaller groups or by truncating it.
+        Evict the group if neither works. `rest_tokens` is what would remain without the group."""
+        goal = self._goal
+        subgroups = _thinning_order(self._items, group)
+        # Truncation only saves tokens, so it cannot help with the other limits.
+        if len(subgroups) == 1 and meets_other_limits:
+            leaves_too_little = rest_tokens < goal.tokens_min
+            positions = [position for unit in group for position in unit.positions]
+            cuts = shorten(self._items, positions, goal.tokens - rest_tokens)
+            if rest_tokens + cuts.tokens <= (goal.tokens_max if leaves_too_little else goal.tokens):
+                self.cuts = cuts
+                return
+            if leaves_too_little:
+                subgroups = self._split_question_and_answer(subgroups[0], rest_tokens)
+        if len(subgroups) > 1:
+            self._groups.extendleft(reversed(subgroups))
+        else:
+            self._evict(group, rest_tokens)
+
+    def _split_question_and_answer(self, pair: list[Unit], rest_tokens: int) -> list[list[Unit]]:
+        """Return the eviction order for a question and its answer that do not fit together."""
+        items, answer = self._items, pair[-1]
+        if rest_tokens + shorten(items, answer.positions, 0).tokens <= self._goal.tokens_max:
+            # The answer matters more than its question, so the question is evicted first.
+            return [[unit] for unit in pair]
+        if not items[answer.positions[-1]].is_answer():
+            # The model never finished answering, so the question may stay alone.
+            return [[unit] for unit in reversed(pair)]
+        # Without its answer, the question would look unanswered.
+        return [pair]
+
+    def _evict(self, group: list[Unit], rest_tokens: int) -> None:
+        positions = [position for unit in group for position in unit.positions]
+        self.evicted.update(positions)
+        self.body_tokens = rest_tokens
+        self._counted -= len(positions)
+        self._size_bytes -= window_bytes([self._items[position] for position in positions])
 
 
 def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
@@ -130,7 +172,8 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
             continue
         first = items[unit.positions[0]]
         if type(first) is SummaryItem and first.origin[0] in conversations:
-            questions += first.role == "user"
+            if first.role == "user":
+                questions += 1
             turns.setdefault((first.origin[0], questions), []).append(unit)
         elif unit.summary:
             summaries.append([unit])

@@ -6,7 +6,7 @@ the newest rewrite back. Invariant: it gives every message exactly one state.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
@@ -163,7 +163,7 @@ class Explanation:
     ) -> None:
         """`branch` has the messages of the window's branch; by default all. Those of
         `hidden` that a past window has are not called so."""
-        self._rest: list[Range] = [(1, last_seq)] if last_seq else []
+        self._unexplained: list[Range] = [(1, last_seq)] if last_seq else []
         """The messages without a cause yet, ascending."""
         self._found: list[tuple[int, int, Cause]] = []
         messages = message_items(items)
@@ -174,21 +174,17 @@ class Explanation:
         self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
-            self._note(without(self._rest, branch), Cause("other_branch"))
+            self._note(without(self._unexplained, branch), Cause("other_branch"))
         for seq in self._edited:
             self._take(seq, seq)
         self._note(merged([(item.seq, item.seq) for item in messages]), HERE)
         self._note(hidden, Cause("hidden"))
-        for block in (item for item in items if type(item) is RecalledItem and item.quoted):
-            self._note(block.quoted, Cause("recalled", block.origin[0], None, block.seq))
-        summaries = [item for item in items if type(item) is SummaryItem]
-        for item in sorted(summaries, key=lambda item: item.origin, reverse=True):
-            self._note([(item.seq, item.to_seq)], Cause("summarized", item.origin[0], "compact"))
+        self._note_recalled_and_summarized(items)
 
     @property
     def is_complete(self) -> bool:
         """Whether no earlier rewrite can add anything."""
-        return not self._rest and not self._edited
+        return not self._unexplained and not self._edited
 
     def leave_out(self, items: Sequence[Item]) -> None:
         """Note the items of the stored window that this read left out or cut, to fit it to a
@@ -216,7 +212,7 @@ class Explanation:
         self._note([(seq, seq) for seq in erased], Cause("replaced", None, "erasure"))
         self._note([(1, unknown_to)], Cause("unknown"))
         self._found += [(seq, seq, Cause(state)) for seq, state in self._edited.items()]
-        self._found += [(first, last, Cause("blank")) for first, last in self._rest]
+        self._found += [(first, last, Cause("blank")) for first, last in self._unexplained]
         result: list[tuple[int, int, Cause]] = []
         for first, last, cause in sorted(self._found, key=itemgetter(0)):
             if result and result[-1][2] == cause:
@@ -237,6 +233,15 @@ class Explanation:
         }
         return {name: value for name, value in found.items() if value}
 
+    def _note_recalled_and_summarized(self, items: Sequence[Item]) -> None:
+        """Assign a cause to the messages that the window quotes or summarizes. If several
+        summaries cover a message, the newest summary is the cause."""
+        for block in (item for item in items if type(item) is RecalledItem and item.quoted):
+            self._note(block.quoted, Cause("recalled", block.origin[0], None, block.seq))
+        summaries = [item for item in items if type(item) is SummaryItem]
+        for item in sorted(summaries, key=lambda item: item.origin, reverse=True):
+            self._note([(item.seq, item.to_seq)], Cause("summarized", item.origin[0], "compact"))
+
     def _note(self, ranges: Iterable[Range], cause: Cause) -> None:
         """Give the messages in `ranges` that have no cause yet this one."""
         for first, last in ranges:
@@ -245,7 +250,7 @@ class Explanation:
     def _take(self, first: int, last: int) -> list[Range]:
         """Remove the messages [first, last] from those without a cause. Returns what was removed.
         Many summaries may cover the same long range, so the time must not depend on its length."""
-        rest = self._rest
+        rest = self._unexplained
         start = bisect_left(rest, first, key=itemgetter(1))
         end = bisect_right(rest, last, lo=start, key=itemgetter(0))
         if start >= end:
@@ -263,11 +268,7 @@ class Explanation:
 def _edited_states(items: Sequence[MessageItem]) -> dict[int, State]:
     """The messages that are in the window, but not as the history has them. One message may be in
     several positions, with different parts."""
-    changed = {
-        item.seq: item
-        for item in items
-        if item.skipped or item.cleared or item.cuts or item.stripped
-    }
+    changed = {item.seq: item for item in items if _has_edited_parts(item)}
     shown: dict[int, set[int]] = {seq: set() for seq in changed}
     cleared = set()
     for item in items:
@@ -277,10 +278,18 @@ def _edited_states(items: Sequence[MessageItem]) -> dict[int, State]:
                 cleared.add(item.seq)
     states: dict[int, State] = dict.fromkeys(cleared, "cleared")
     for seq, item in changed.items():
-        if any(
-            position not in shown[seq] and not part.is_unseen()
-            for position, part in enumerate(item.parts)
-        ):
+        if _lacks_visible_part(item, shown[seq]):
             states[seq] = "partial"
     states.update({item.seq: "shortened" for item in items if item.cuts})
     return states
+
+
+def _has_edited_parts(item: MessageItem) -> bool:
+    return bool(item.skipped or item.cleared or item.cuts or item.stripped)
+
+
+def _lacks_visible_part(item: MessageItem, shown: Container[int]) -> bool:
+    """Whether a part that a model would read is missing from the part positions `shown`."""
+    return any(
+        position not in shown and not part.is_unseen() for position, part in enumerate(item.parts)
+    )

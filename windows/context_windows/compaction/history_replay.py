@@ -112,7 +112,8 @@ class Replay:
         for call_id in missing_calls(self.window, [history[self.count]])[:CALLS_MAX]:
             if not any(call_id in item.call_ids() for item in items):
                 unit = self._unit_of_call(history, call_id)
-                items = (unit and with_unit_items(items, unit)) or items
+                if unit and (with_call := with_unit_items(items, unit)):
+                    items = with_call
         if items is not before:
             self.window.replace_items(items)
         return items is not before

@@ -59,10 +59,10 @@ class KeptUnits:
             if names := {call_id: name for call_id, name in calls.items() if name in tools}:
                 found.append((min([counts[name] for name in names.values()]), unit, names))
                 counts.update(names.values())
-        left = TOOLS_SHARE
+        free_share = TOOLS_SHARE
         for _, unit, names in sorted(found, key=lambda each: each[0]):
-            if (share := self._least_share(unit, names)) <= left:
-                left -= share
+            if (share := self._least_share(unit, names)) <= free_share:
+                free_share -= share
                 self.analysis.keep(unit)
                 self.analysis.whole_calls.update(names)
 
@@ -121,7 +121,8 @@ class KeptUnits:
         if any(len(step) > 1 or len(step[0].positions) > 1 for step in steps):
             return False
         bodies = (self.items[step[0].positions[0]].body for step in steps)
-        return 4 * sum([bool(_COMMAND.search(body)) for body in bodies]) > 3 * len(steps)
+        commands = [body for body in bodies if _COMMAND.search(body)]
+        return 4 * len(commands) > 3 * len(steps)
 
     def _last_step(self, turn: Turn) -> list[Unit]:
         return turn.steps[-1] if turn.steps else []
@@ -129,8 +130,8 @@ class KeptUnits:
     def _calls(self) -> Iterator[tuple[Unit, dict[str, str]]]:
         """The units with calls, the newest first, each with the names of its tools by call id."""
         for unit in reversed(self.analysis.units):
-            own = [item for at in unit.positions if not (item := self.items[at]).is_plain]
-            parts = [info for item in own for _, info in item.active_parts()]
+            linked = [item for at in unit.positions if not (item := self.items[at]).is_plain]
+            parts = [info for item in linked for _, info in item.active_parts()]
             if calls := {info.call_id: info.name for info in parts if info.name}:
                 yield unit, calls
 

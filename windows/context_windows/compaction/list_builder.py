@@ -7,7 +7,7 @@ for a window of any size. docs/design/windows.md has the reasons.
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from context_windows.compaction.user_requests import typed_texts
 from context_windows.messages.file_stubs import SIGN
+from context_windows.messages.parts import PartInfo
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
     Found,
@@ -116,25 +117,43 @@ def with_list(
     if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
         return _with_list_item(after, analysis, lists[0])
     old = [entry for item in lists for entry in item.entries]
-    held = {item.seq for item in after}
-    gone = [item for item in lost if item.seq not in held]
-    notes = [entry for entry in old if entry.is_note and entry.seq not in held]
+    entries = _renewed_entries(old, lost, after, room)
+    if not any(entry.is_shown for entry in entries):
+        return list(after)
+    return _with_list_item(after, analysis, list_item(entries))
+
+
+def _renewed_entries(
+    old: Sequence[ListEntry], lost: Sequence[MessageItem], after: Sequence[Item], room: ListRoom
+) -> tuple[ListEntry, ...]:
+    """Choose the entries of the new list, from the `old` entries and from the `lost` messages,
+    which were removed or edited. `after` is the compacted window."""
+    present_seqs = {item.seq for item in after}
+    removed = [item for item in lost if item.seq not in present_seqs]
+    old_notes = [entry for entry in old if entry.is_note and entry.seq not in present_seqs]
     quotes: tuple[ListEntry, ...] = ()
     if room.quotes:
-        quotes = _best_quotes([*(e for e in notes if e.key == QUOTE), *_new_quotes(gone)], room)
-        left = room.notes - (list_tokens(quotes) - HEADING_TOKENS)
-        room = ListRoom(max(0, min(room.values, left)), 0)
+        old_quotes = [entry for entry in old_notes if entry.key == QUOTE]
+        quotes = _best_quotes([*old_quotes, *_new_quotes(removed)], room)
+        # Quotes take the place of notes, and identifiers get the tokens that remain.
+        free_tokens = room.notes - (list_tokens(quotes) - HEADING_TOKENS)
+        room = ListRoom(max(0, min(room.values, free_tokens)), 0)
     entries: tuple[ListEntry, ...] = ()
     if room.values:
         values = _ranked([entry for entry in old if not entry.is_note], lost)
         entries = _chosen(values, after, quotes, room.values)
     if room.notes:
-        notes = [entry for entry in notes if entry.key != QUOTE]
-        notes += _new_notes(notes, gone)
-        entries += _best_notes(notes, room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS)
-    if not any(entry.is_shown for entry in (*entries, *quotes)):
-        return list(after)
-    return _with_list_item(after, analysis, list_item((*entries, *quotes)))
+        free_tokens = room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS
+        entries += _renewed_notes(old_notes, removed, free_tokens)
+    return *entries, *quotes
+
+
+def _renewed_notes(
+    old: Sequence[ListEntry], removed: Sequence[MessageItem], tokens_max: int
+) -> tuple[ListEntry, ...]:
+    """Choose the best sentences among the `old` notes and the `removed` messages."""
+    sentences = [entry for entry in old if entry.key != QUOTE]
+    return _best_notes([*sentences, *_new_notes(sentences, removed)], tokens_max)
 
 
 def _with_list_item(items: Sequence[Item], analysis: Analysis, listed: ListItem) -> list[Item]:
@@ -157,14 +176,14 @@ def _position(
     return None
 
 
-def _new_quotes(gone: Sequence[MessageItem]) -> Iterator[ListEntry]:
+def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
     """An entry for each text that the user has written in these messages."""
-    for item, part, typed, is_certain in typed_texts(gone):
+    for item, part, typed, is_certain in typed_texts(removed):
         if is_certain and SIGN not in typed:
             text = typed.replace(QUOTES_END, f"({QUOTES_END[1:-1]})")
             cost = token_bound(text)
             # Otherwise the part's cost is a client's, or was set to 0 by a provider's summary.
-            if item.parts[part].tokens and (item.counts or _has_own_count(item)):
+            if item.parts[part].tokens and (item.counts or _is_counted_by_server(item)):
                 cost = min(cost, item.parts[part].tokens)
             weight = cost // DENIAL_DIVISOR if may_retract(text[:1_000]) else cost
             yield ListEntry(
@@ -172,7 +191,7 @@ def _new_quotes(gone: Sequence[MessageItem]) -> Iterator[ListEntry]:
             )
 
 
-def _has_own_count(item: MessageItem) -> bool:
+def _is_counted_by_server(item: MessageItem) -> bool:
     """Whether the server has counted a message. A client's count has no overhead."""
     parts = sum([item.part_tokens(part) for part, _ in item.active_parts()])
     return item.tokens >= parts + MESSAGE_OVERHEAD_TOKENS
@@ -185,13 +204,16 @@ def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry
     newest_first = [*{entry.value: entry for entry in in_order}.values()]
     newest_first.sort(key=lambda entry: -entry.seq)
     older = sorted(newest_first[NEWEST_QUOTES:], key=attrgetter("weight"))
-    left, kept = min(room.quotes, room.notes - HEADING_TOKENS - NOTES_HEADING_TOKENS), set[int]()
+    free_tokens, kept = (
+        min(room.quotes, room.notes - HEADING_TOKENS - NOTES_HEADING_TOKENS),
+        set[int](),
+    )
     for number, entry in enumerate([*newest_first[:NEWEST_QUOTES], *older]):
         cost = entry.key_tokens + entry.value_tokens
         # One long message must not push out all short ones.
-        if cost <= (left // 2 if number < NEWEST_QUOTES and older else left):
+        if cost <= (free_tokens // 2 if number < NEWEST_QUOTES and older else free_tokens):
             kept.add(id(entry))
-            left -= cost
+            free_tokens -= cost
     return tuple([entry for entry in in_order if id(entry) in kept])
 
 
@@ -203,12 +225,9 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
     mentioned: set[str] = set()
     for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
         for part, info in zip(_parts(item), item.parts, strict=False):
-            in_part, counted = find_identifiers(part, item.role), info.identifier_tokens
-            # The costs may be those of another tokenizer, or of what an older release has found.
-            if item.counts is not None or len(counted) != 2 * len(in_part):
-                counted = b""
-            if part["type"] == "text" and item.role == "assistant":
-                mentioned.update(found.value for found in in_text(part["text"]))
+            in_part = find_identifiers(part, item.role)
+            counted = _stored_costs(item, info, len(in_part))
+            mentioned.update(_mentioned_values(part, item.role))
             for at, (found, weight) in enumerate(_weighed(in_part)):
                 if found.key in COUNTED_KINDS and not found.is_named:
                     weights[found.value] += weight
@@ -216,8 +235,11 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
                 known = entries.get(found.value)
                 if known is None or (found.is_named and weight >= known.weight):
                     # A name from JSON says more than the kind that a text gives.
-                    named = *found[:2], *found_costs(found, at, counted), weight * found.is_named
-                    entries[found.value] = ListEntry(item.seq, *named)
+                    costs = found_costs(found, at, counted)
+                    key_weight = weight if found.is_named else 0
+                    entries[found.value] = ListEntry(
+                        item.seq, found.key, found.value, *costs, key_weight
+                    )
     weights |= fresh  # the higher of each
     for value in mentioned & entries.keys():
         # What a model only wrote may be invented. But it shows which known values matter.
@@ -226,16 +248,30 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
     return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
 
 
+def _stored_costs(item: MessageItem, info: PartInfo, identifier_count: int) -> bytes:
+    """Return the stored token counts of a part's identifiers, or no bytes if they are outdated:
+    counted by another tokenizer, or for the identifiers that an older release found."""
+    is_outdated = item.counts is not None or len(info.identifier_tokens) != 2 * identifier_count
+    return b"" if is_outdated else info.identifier_tokens
+
+
+def _mentioned_values(part: Mapping[str, Any], role: str) -> list[str]:
+    """Return the identifiers in a part if it is text that the model wrote."""
+    if part["type"] == "text" and role == "assistant":
+        return [found.value for found in in_text(part["text"])]
+    return []
+
+
 def _searched(
     lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]
 ) -> list[MessageItem]:
     """The messages to search, the most important first."""
     chosen: dict[int, MessageItem] = {}
-    left = SEARCHED_BYTES_MAX
+    free_bytes = SEARCHED_BYTES_MAX
     for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
-        if left > 0 and item.seq not in chosen:
+        if free_bytes > 0 and item.seq not in chosen:
             chosen[item.seq] = item
-            left -= min(len(item.original), JSON_CHARS_MAX)
+            free_bytes -= min(len(item.original), JSON_CHARS_MAX)
     return [*chosen.values()]
 
 
@@ -244,18 +280,18 @@ def _parts(item: MessageItem) -> list[dict[str, Any]]:
     return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
 
 
-def _new_notes(old: Sequence[ListEntry], gone: Sequence[MessageItem]) -> list[ListEntry]:
+def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list[ListEntry]:
     """An entry for each sentence of these messages that is no note yet, in order."""
     earlier: Counter[bytes] = Counter()
-    for _, own in groupby(old, lambda entry: entry.seq):
-        earlier.update(words_in([entry.value for entry in own]))
+    for _, message_notes in groupby(old, lambda entry: entry.seq):
+        earlier.update(words_in([entry.value for entry in message_notes]))
     known, new = {entry.value for entry in old}, []
-    for item, sentences in sorted(_sentences(gone).items(), key=lambda each: each[0].seq):
+    for item, sentences in sorted(_sentences(removed).items(), key=lambda each: each[0].seq):
         for text, counted in sentences.items():
             if text not in known:
                 known.add(text)
                 weight = note_weight(text, item.role, counted or token_bound(text) // 4, earlier)
-                costs = LINE_TOKENS[item.role], counted or _bound(item, text)
+                costs = LINE_TOKENS[item.role], counted or _sentence_tokens_max(item, text)
                 new.append(ListEntry(item.seq, item.role, text, *costs, weight, is_note=True))
         earlier.update(words_in(sentences))
     return _with_retractions(old, new)
@@ -265,39 +301,62 @@ def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[Li
     """A user's denial has few new words, but must stay as long as what it denies. So it weighs more
     than the earlier notes that have a third of its words, among them a rare one."""
     denials = [at for at, each in enumerate(new) if each.key == "user" and may_retract(each.value)]
-    notes = [*old, *new] if denials else []
-    users: defaultdict[bytes, list[int]] = defaultdict(list)
-    for position, note in enumerate(notes):
-        for word in words_in([note.value] if note.key == "user" else []):
-            if len(word) >= WORD_BYTES:
-                users[word].append(position)
+    if not denials:
+        return new
+    notes = [*old, *new]
+    notes_by_word = _index_user_notes(notes)
     for at in denials:
-        own, words = len(old) + at, [*filter(users.__contains__, words_in([new[at].value]))]
-        shared = Counter(each for word in words for each in users[word][-COMPARED_NOTES_MAX:])
-        rare = {each for word in words if len(users[word]) <= RARE_MAX for each in users[word]}
-        denied = [each for each in rare if each < own and 3 * shared[each] >= len(words)]
-        most = max([notes[each].weight for each in denied], default=0)
-        if (weight := most + (most - USER_WEIGHT) // 4 + 1) > new[at].weight:
-            notes[own] = new[at] = replace(new[at], weight=weight)
+        position = len(old) + at
+        denied = _denied_notes(new[at].value, position, notes_by_word)
+        heaviest = max([notes[each].weight for each in denied], default=0)
+        if (weight := heaviest + (heaviest - USER_WEIGHT) // 4 + 1) > new[at].weight:
+            notes[position] = new[at] = replace(new[at], weight=weight)
     return new
 
 
-def _sentences(gone: Sequence[MessageItem]) -> dict[MessageItem, dict[str, int]]:
+def _index_user_notes(notes: Sequence[ListEntry]) -> dict[bytes, list[int]]:
+    """Map each word to the positions of the user's notes that contain it. Short words are
+    ignored."""
+    notes_by_word: defaultdict[bytes, list[int]] = defaultdict(list)
+    for position, note in enumerate(notes):
+        if note.key == "user":
+            for word in words_in([note.value]):
+                if len(word) >= WORD_BYTES:
+                    notes_by_word[word].append(position)
+    return notes_by_word
+
+
+def _denied_notes(
+    denial: str, position: int, notes_by_word: Mapping[bytes, list[int]]
+) -> list[int]:
+    """Return the positions of the earlier notes that the `denial` at `position` may retract. Such
+    a note contains at least a third of the denial's words, including a rare word."""
+    matches = [notes_by_word[word] for word in words_in([denial]) if word in notes_by_word]
+    shared_words = Counter(note for notes in matches for note in notes[-COMPARED_NOTES_MAX:])
+    with_rare_word = {note for notes in matches if len(notes) <= RARE_MAX for note in notes}
+    return [
+        note
+        for note in with_rare_word
+        if note < position and 3 * shared_words[note] >= len(matches)
+    ]
+
+
+def _sentences(removed: Sequence[MessageItem]) -> dict[MessageItem, dict[str, int]]:
     """The sentences of each message with their costs; 0 where the leader has not counted them."""
     found: dict[MessageItem, dict[str, int]] = {}
-    left, said = NEW_NOTES_MAX, [item for item in gone if item.role in ROLES]
-    for item in _searched(said, lambda item: item.role != "user" or item.is_results_alone()):
+    remaining, messages = NEW_NOTES_MAX, [item for item in removed if item.role in ROLES]
+    for item in _searched(messages, lambda item: item.role != "user" or item.is_results_alone()):
         for part, info in zip(_parts(item), item.parts, strict=False):
             sentences, costs = find_sentences(part, item.role), info.sentence_tokens
             if item.counts is not None or len(costs) != len(sentences):
                 costs = bytes(len(sentences))
             found.setdefault(item, {}).update(zip(sentences, costs, strict=True))
-            if (left := left - len(sentences)) <= 0:
+            if (remaining := remaining - len(sentences)) <= 0:
                 return found
     return found
 
 
-def _bound(item: MessageItem, sentence: str) -> int:
+def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
     """The most that a sentence costs: its bytes, or its message if that costs what the server has
     counted for the whole of it."""
     size = token_bound(sentence) + 2
@@ -313,7 +372,9 @@ def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry,
     kept, lines = [], set()
     for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
         note = notes[at]
-        if (cost := note.value_tokens + note.key_tokens * (note.line not in lines)) <= tokens_max:
+        # The notes of one message share a line, so only the first pays for the speaker's name.
+        cost = note.value_tokens if note.line in lines else note.value_tokens + note.key_tokens
+        if cost <= tokens_max:
             kept.append(at)
             lines.add(note.line)
             tokens_max -= cost
@@ -338,16 +399,16 @@ def _chosen(
     # The last question may be shorter in the next call, which must find the same list.
     window = window[:-1] if window and window[-1].is_question() else window
     text = b"\n".join([_newest_text(window), *[quote.value.encode() for quote in quotes]])
-    left = tokens_max - HEADING_TOKENS
+    free_tokens = tokens_max - HEADING_TOKENS
     keys: dict[str, int] = {}
     shown: list[ListEntry] = []
     hidden: list[ListEntry] = []
     for entry in ranked:
         cost = entry.value_tokens + max(0, entry.key_tokens - keys.get(entry.key, 0))
-        if cost <= left and not _has_word(text, entry.value.encode()):
+        if cost <= free_tokens and not _has_word(text, entry.value.encode()):
             shown.append(replace(entry, is_shown=True))
             keys[entry.key] = max(entry.key_tokens, keys.get(entry.key, 0))
-            left -= cost
+            free_tokens -= cost
         elif len(hidden) < HIDDEN_MAX:
             hidden.append(replace(entry, is_shown=False))
     return tuple(sorted([*shown, *hidden], key=lambda entry: entry.seq))
@@ -355,11 +416,11 @@ def _chosen(
 
 def _newest_text(items: Sequence[Item]) -> bytes:
     """The JSON of the parts of the newest items. Metadata, which no model gets, is left out."""
-    texts, left = [], COMPARED_BYTES_MAX
+    texts, free_bytes = [], COMPARED_BYTES_MAX
     for item in reversed(items):
-        if len(item.body) <= left:
+        if len(item.body) <= free_bytes:
             texts.append(item.parts_json())
-        if (left := left - len(item.body)) <= 0:
+        if (free_bytes := free_bytes - len(item.body)) <= 0:
             break
     return b"\n".join(texts)
 

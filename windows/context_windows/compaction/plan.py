@@ -6,7 +6,7 @@ leaves (W2, W3), and a window fits its budget if that is possible (W1). If no co
 check costs a few comparisons for a window of any size.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
 from typing import NamedTuple, Protocol
@@ -39,7 +39,7 @@ from context_windows.window.extents import Recalled, to_extents
 from context_windows.window.items import Item, MessageItem, window_bytes
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import ListItem, RecalledItem
-from context_windows.window.units import Analysis, analyse, discounted
+from context_windows.window.units import Analysis, Unit, analyse, discounted
 from context_windows.window.window import Window
 
 
@@ -63,7 +63,7 @@ PAUSE_TRIGGER, PAUSE_TARGET = 0.84, 0.7
 """After a pause, a window above the first share of its target is compacted to the second."""
 
 EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
-"""See `_expects_passing_text`. Both are shares of the room."""
+"""See `_expects_temporary_text`. Both are shares of the room."""
 
 STEP_TARGET = 0.9
 """See `_even_goal`: a share of the target."""
@@ -221,17 +221,23 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
             window.replace_items(items)
             outcome = compact(window, plan, arrival)
             return outcome if outcome.changed else Outcome(changed=True, forced=False)
-    if arrival is not None and _is_free_now(window, plan, arrival):
+    if arrival is not None and _is_due_after_pause(window, plan, arrival):
         plan, reason = replace(plan, target_ratio=PAUSE_TARGET * plan.target_ratio), "pause"
     elif is_due(window, plan):
         reason = _reason(window, plan)
-    elif arrival is not None and _expects_passing_text(window, plan, arrival.item):
+    elif arrival is not None and _expects_temporary_text(window, plan, arrival.item):
         reason = "trigger"
     else:
         return NOTHING
-    before = window.items
-    if has_blocks(before):
+    if has_blocks(window.items):
         return replace(_compact_around_block(window, plan), reason=reason)
+    return _compact_around_list(window, plan, reason)
+
+
+def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Take the list of identifiers and notes out of the window, compact the messages, and then
+    insert a new list if the strategy keeps one."""
+    before = window.items
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
@@ -249,14 +255,14 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
     return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
 
 
-def _is_free_now(window: Window, plan: Plan, arrival: Arrival) -> bool:
+def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
     """Whether the provider's cache has expired, and the window is large enough to gain by that."""
     if not 0 < plan.strategy.cache_lifetime_ms < arrival.pause_ms:
         return False
     return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
 
 
-def _expects_passing_text(window: Window, plan: Plan, newest: Item) -> bool:
+def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
     """Whether a chat that has been compacted before is nearly full, and its question is unusually
     long. Apps put retrieved text into the last question, and take it out later. If its size decided
     whether the window is compacted, the window's beginning would move back and forth."""
@@ -288,10 +294,10 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
     quotes = min(share(room, QUOTES_SHARE), NOTES_TOKENS_MAX, max(free // 2, kept))
-    sizes = ListRoom(values * strategy.identifiers, notes * strategy.notes)
+    sizes = ListRoom(values if strategy.identifiers else 0, notes if strategy.notes else 0)
     if strategy.is_auto:
-        most = min(sizes.values + quotes, max(2 * free // 3, kept))
-        sizes = ListRoom(sizes.values, most, quotes)
+        list_max = min(sizes.values + quotes, max(2 * free // 3, kept))
+        sizes = ListRoom(sizes.values, list_max, quotes)
     items = with_list(before, window.items, sizes, plan.analyse(window))
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
@@ -312,7 +318,7 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     if cuts is None or is_due(window, plan):
         skipped, evicted = _shrink(window, plan, analysis, reason)
     changed = window.items != before
-    missed = _missed(before, window.items, skipped) if plan.strategy.compactor else ()
+    missed = _unsummarized(before, window.items, skipped) if plan.strategy.compactor else ()
     return Outcome(changed, changed and plan.strategy.manual, reason, skipped, evicted, missed)
 
 
@@ -346,8 +352,8 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
 def free_tokens(window: Window, plan: Plan) -> int:
     """How many tokens may join a window before a compaction is due; negative if one is."""
     room = plan.room(window)
-    most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
-    return most - (window.tokens - window.prefix_tokens)
+    tokens_max = room if plan.strategy.manual else share(room, plan.trigger_ratio)
+    return tokens_max - (window.tokens - window.prefix_tokens)
 
 
 def room_for_block(window: Window, plan: Plan) -> int:
@@ -361,12 +367,14 @@ def room_for_block(window: Window, plan: Plan) -> int:
 
 def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
     """The cuts that bring the kept answers to their share, as far as the target needs them."""
-    items, whole = window.items, analysis.whole_calls
+    items, whole_calls = window.items, analysis.whole_calls
     answers = [unit for unit in analysis.kept if items[unit.positions[0]].role != "user"]
     positions = [position for unit in answers for position in unit.positions]
     others = window.tokens - window.prefix_tokens - sum([unit.tokens for unit in answers])
-    most = shorten(items, positions, 0, whole).tokens + share(plan.room(window), KEPT_ANSWERS_SHARE)
-    cuts = shorten(items, positions, max(most, plan.target(window) - others), whole)
+    tokens_max = shorten(items, positions, 0, whole_calls).tokens + share(
+        plan.room(window), KEPT_ANSWERS_SHARE
+    )
+    cuts = shorten(items, positions, max(tokens_max, plan.target(window) - others), whole_calls)
     return cuts if cuts.depths else None
 
 
@@ -383,32 +391,72 @@ def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening
         return None
     room, target = plan.room(window), plan.target(window)
     floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
-    tokens = sum([unit.tokens for unit in floor])
-    first = set(analysis.first)
-    last_user, is_auto = analysis.last_user, plan.strategy.is_auto
-    if is_auto and last_user and not any(typed_texts([window.items[last_user.positions[0]]])):
-        last_user = None  # It is the output of a command.
-    question = first if last_user is None else {*first, last_user}
-    stages = [question, first, set()]  # the units that stay whole
-    asked = {last_user} if last_user and (is_auto or plan.strategy.keeps_question) else None
-    if asked and tokens > room:
-        stages.insert(1, asked)
-    elif room - target // RESERVE_DIVISOR < tokens <= room:
-        # It fits, but would evict everything else. After a task, a user message may be an output.
-        stages = stages[: 2 if first and not asked else 1]
-    elif tokens <= room:
-        stages = stages[: sum([unit.tokens for unit in floor if unit not in first]) > target]
-    is_just_asked = last_user in analysis.newest and bool(asked or not first) and tokens <= 2 * room
-    for whole in stages:
-        kept = sum([unit.tokens for unit in floor if unit in whole])
-        if kept <= room - target // 2:
-            positions = [each for unit in floor if unit not in whole for each in unit.positions]
-            may_fill = whole is asked or (is_just_asked and last_user not in whole)
-            most = room - kept if may_fill else max(target - kept, target // 2)
-            cuts = shorten(window.items, positions, most, analysis.whole_calls)
-            if cuts.depths and kept + cuts.tokens <= room:
-                return cuts
+    for spared, may_fill_room in _floor_attempts(window, plan, analysis, floor):
+        spared_tokens = _tokens_of(unit for unit in floor if unit in spared)
+        if spared_tokens > room - target // 2:
+            continue  # The truncated messages would get less than half of the target.
+        positions = [each for unit in floor if unit not in spared for each in unit.positions]
+        if may_fill_room:
+            tokens_max = room - spared_tokens
+        else:
+            tokens_max = max(target - spared_tokens, target // 2)
+        cuts = shorten(window.items, positions, tokens_max, analysis.whole_calls)
+        if cuts.depths and spared_tokens + cuts.tokens <= room:
+            return cuts
     return None
+
+
+class _Attempt(NamedTuple):
+    """One way to truncate the floor (the messages that are never evicted)."""
+
+    spared: set[Unit]
+    """The units that are not truncated."""
+    may_fill_room: bool
+    """Whether the floor only has to fit the budget. Otherwise it is truncated to the target."""
+
+
+def _floor_attempts(
+    window: Window, plan: Plan, analysis: Analysis, floor: Sequence[Unit]
+) -> list[_Attempt]:
+    """Return the ways to truncate the `floor` of a window that is over budget, the best first."""
+    room, target, tokens = plan.room(window), plan.target(window), _tokens_of(floor)
+    first, last_user = set(analysis.first), _last_user_unless_output(window, plan, analysis)
+    # After a task in the first messages, a user message may be the output of a command. Only
+    # some strategies know that it is a question.
+    question = last_user if plan.strategy.is_auto or plan.strategy.keeps_question else None
+    may_be_output = bool(first) and question is None
+    # A new question loses only what the budget requires, unless that is most of it anyway.
+    is_just_asked = last_user in analysis.newest and not may_be_output and tokens <= 2 * room
+
+    def sparing(units: set[Unit]) -> _Attempt:
+        return _Attempt(units, may_fill_room=is_just_asked and last_user not in units)
+
+    sparing_both = sparing(first if last_user is None else {*first, last_user})
+    if tokens > room:
+        if question is None:
+            return [sparing_both, sparing(first), sparing(set())]
+        # The first messages give up the tokens that the question needs.
+        sparing_question = _Attempt({question}, may_fill_room=True)
+        return [sparing_both, sparing_question, sparing(first), sparing(set())]
+    if tokens > room - target // RESERVE_DIVISOR:
+        # The floor fits, but everything else would be evicted.
+        return [sparing_both, sparing(first)] if may_be_output else [sparing_both]
+    if _tokens_of(unit for unit in floor if unit not in first) > target:
+        return [sparing_both]
+    return []
+
+
+def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> Unit | None:
+    """Return the unit of the last user message. Returns None if there is no such message, or if
+    the strategy `auto` recognizes it as the output of a command."""
+    last_user = analysis.last_user
+    if last_user is None or not plan.strategy.is_auto:
+        return last_user
+    return last_user if any(typed_texts([window.items[last_user.positions[0]]])) else None
+
+
+def _tokens_of(units: Iterable[Unit]) -> int:
+    return sum([unit.tokens for unit in units])
 
 
 def _shrink(
@@ -423,7 +471,7 @@ def _shrink(
         if items is not None:
             window.replace_items(items)
             if not is_due(window, plan):
-                return _gone(before, window.items), ()
+                return _removed_messages(before, window.items), ()
             analysis = plan.analyse(window)
     for edit in plan.strategy.edits:
         items = edit(window.items, analysis, goal.tokens)
@@ -432,7 +480,7 @@ def _shrink(
             analysis = plan.analyse(window)
         if goal.is_met(window, analysis):
             break
-    skipped = () if window.items is before else _gone(before, window.items)
+    skipped = () if window.items is before else _removed_messages(before, window.items)
     return skipped, evict(window, analysis, goal)
 
 
@@ -447,14 +495,21 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
     if window.size_bytes > size:
         size = plan.shrunk(size)
     room, target = plan.room(window), plan.target(window)
-    most = room if plan.strategy.manual else share(room, plan.trigger_ratio)
+    tokens_max = room if plan.strategy.manual else share(room, plan.trigger_ratio)
     floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
     is_auto = plan.strategy.is_auto
     wanted = _even_goal(window, plan) if is_auto and reason == "trigger" else target
-    tokens = max(wanted, min(most, floor + target // RESERVE_DIVISOR))
+    tokens = max(wanted, min(tokens_max, floor + target // RESERVE_DIVISOR))
     has_compactor = plan.strategy.compactor is not None
     return Goal(
-        tokens, (min(target, tokens) + 1) // 2, most, count, items, size, has_compactor, is_auto
+        tokens,
+        (min(target, tokens) + 1) // 2,
+        tokens_max,
+        count,
+        items,
+        size,
+        has_compactor,
+        is_auto,
     )
 
 
@@ -484,24 +539,24 @@ def _reason(window: Window, plan: Plan) -> str:
     return "trigger" if body > share(plan.room(window), plan.trigger_ratio) else "limit"
 
 
-def _gone(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
+def _removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
     """The messages that only `before` has."""
-    left = {item.seq for item in after if type(item) is MessageItem}
+    remaining = {item.seq for item in after if type(item) is MessageItem}
     return tuple(
         [
             (item.seq, item.seq)
             for item in before
-            if type(item) is MessageItem and item.seq not in left
+            if type(item) is MessageItem and item.seq not in remaining
         ]
     )
 
 
-def _missed(
+def _unsummarized(
     before: Sequence[Item], after: Sequence[Item], skipped: Sequence[Range]
 ) -> tuple[Range, ...]:
     """The messages that a compactor must make up for. Skipped ones are not among them: each would
     cost a run, and return as a summary in the middle of its turn."""
-    return tuple(without(merged(_gone(before, after)), merged(skipped)))
+    return tuple(without(merged(_removed_messages(before, after)), merged(skipped)))
 
 
 def is_above_trigger(window: Window, plan: Plan) -> bool:

@@ -11,7 +11,14 @@ from typing import NamedTuple
 
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX
 from context_windows.messages.media import GENERATED_IMAGE
-from context_windows.messages.parts import CALL_AND_RESULT, REASONING, STEP_START, TEXT, UNSEEN
+from context_windows.messages.parts import (
+    CALL_AND_RESULT,
+    REASONING,
+    STEP_START,
+    TEXT,
+    UNSEEN,
+    PartInfo,
+)
 from context_windows.window.items import Item, MessageItem, as_message, edited
 from context_windows.window.units import Analysis
 
@@ -51,37 +58,52 @@ def shorten(
     given = {position: items[position] for position in positions}
     tokens = sum([item.tokens for item in given.values()])
     chosen: dict[int, dict[int, int]] = {}
-    live = {position: item for position, item in given.items() if type(item) is MessageItem}
+    messages = {position: item for position, item in given.items() if type(item) is MessageItem}
     gains = {
         (position, part): _gain(item, part)
-        for position, item in live.items()
+        for position, item in messages.items()
         for part, info in item.active_parts()
         if info.call_id not in whole_calls
     }
-    least = tokens - sum(gains.values())
-    for position, step in _earlier_steps(live):
-        if tokens <= tokens_max or least <= tokens_max // 2:
+    tokens_min = tokens - sum(gains.values())
+    for position, step in _earlier_steps(messages):
+        if tokens <= tokens_max or tokens_min <= tokens_max // 2:
             break
         for part in step:
             if (position, part) in gains:
-                tokens -= live[position].part_tokens(part)
-                least -= live[position].part_tokens(part) - gains.pop((position, part))
+                tokens -= messages[position].part_tokens(part)
+                tokens_min -= messages[position].part_tokens(part) - gains.pop((position, part))
                 chosen.setdefault(position, {})[part] = LEFT_OUT
+    tokens -= _cut_largest_first(messages, gains, tokens - tokens_max, chosen)
+    return Shortening(chosen, tokens)
+
+
+def _cut_largest_first(
+    items: Mapping[int, MessageItem],
+    gains: Mapping[tuple[int, int], int],
+    excess_tokens: int,
+    chosen: dict[int, dict[int, int]],
+) -> int:
+    """Truncate the largest part by one level, again and again, until `excess_tokens` are saved or
+    no part can shrink. `gains` maps the candidates, as (item, part) positions, to their possible
+    savings. Records the depths in `chosen`, and returns the tokens saved."""
+    saved = 0
+    # Token counts are negated, because the heap returns its smallest entry.
     largest = [
-        (-live[at].part_tokens(part), at, part, dict(live[at].cuts).get(part, 0))
+        (-items[at].part_tokens(part), at, part, dict(items[at].cuts).get(part, 0))
         for (at, part), gain in gains.items()
         if gain
     ]
     heapify(largest)
-    while largest and tokens > tokens_max:
+    while largest and saved < excess_tokens:
         negative, position, part, depth = heappop(largest)
         deeper = enumerate(items[position].parts[part].cut_tokens[depth:], depth + 1)
         depth, cost = next((each for each in deeper if each[1] < -negative), (0, 0))
         if depth:
-            tokens += cost + negative
+            saved += -negative - cost
             chosen.setdefault(position, {})[part] = depth
             heappush(largest, (-cost, position, part, depth))
-    return Shortening(chosen, tokens)
+    return saved
 
 
 def _gain(item: MessageItem, part: int) -> int:
@@ -101,18 +123,30 @@ def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]
         calls = {at: info for at, info in parts if info.kind == CALL_AND_RESULT}
         if sum([info.tokens - info.output_tokens for info in calls.values()]) <= WHOLE_TOKENS_MAX:
             continue  # Cuts can make it short.
-        starts = {at for at, info in parts if info.type == STEP_START} or {at + 1 for at in calls}
-        last = max([at for at, info in parts if not info.is_unseen()], default=0)
+        starts = _step_starts(parts, calls)
         step: list[int] = []
         for part, info in parts:
-            if part in starts and part <= last:
+            if part in starts:
                 yield position, step
                 step = []
-            # A part that is paired with another one stays (W2).
-            if info.kind in (TEXT, REASONING, UNSEEN) or (
-                part in calls and info.ended and ids[info.call_id] == 1
-            ):
+            if _is_self_contained(info, ids):
                 step.append(part)
+
+
+def _step_starts(parts: Sequence[tuple[int, PartInfo]], calls: Iterable[int]) -> set[int]:
+    """Return the part positions at which a step begins, given the positions of the tool `calls`.
+    Trailing parts that a model does not read begin no step."""
+    starts = {at for at, info in parts if info.type == STEP_START} or {at + 1 for at in calls}
+    last_visible = max([at for at, info in parts if not info.is_unseen()], default=0)
+    return {start for start in starts if start <= last_visible}
+
+
+def _is_self_contained(part: PartInfo, id_counts: Counter[str]) -> bool:
+    """Whether the part can be dropped without separating a tool call from its result (W2).
+    `id_counts` is the number of parts with each call id."""
+    if part.kind == CALL_AND_RESULT:
+        return part.ended and id_counts[part.call_id] == 1
+    return part.kind in (TEXT, REASONING, UNSEEN)
 
 
 PartPosition = tuple[int, int]

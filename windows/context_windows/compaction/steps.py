@@ -46,14 +46,16 @@ def is_step(items: Sequence[Item], group: Group) -> bool:
 def _groups_of(turn: Turn) -> list[Group]:
     request = [] if turn.request is None else [turn.request]
     groups = [*turn.steps[:-1], [*request, *(turn.steps[-1] if turn.steps else ())]]
-    return [own for group in groups if (own := [unit for unit in group if not unit.floor])]
+    return [
+        evictable for group in groups if (evictable := [unit for unit in group if not unit.floor])
+    ]
 
 
 def _files_last(items: Sequence[Item], groups: list[Group]) -> list[Group]:
     """If the agent works on files, its other old steps go first."""
     sizes = [sum([unit.tokens for unit in group]) for group in groups]
-    count, left = len(groups), int(NEWEST_SHARE * sum(sizes))
-    while count and (left := left - sizes[count - 1]) >= 0:
+    count, free_tokens = len(groups), int(NEWEST_SHARE * sum(sizes))
+    while count and (free_tokens := free_tokens - sizes[count - 1]) >= 0:
         count -= 1
     with_file = [_has_file(items, group) for group in groups[:count]]
     if not any(with_file):
@@ -66,6 +68,6 @@ def _files_last(items: Sequence[Item], groups: list[Group]) -> list[Group]:
 
 
 def _has_file(items: Sequence[Item], group: Group) -> bool:
-    own = (items[position] for unit in group for position in unit.positions)
-    calls = (item for item in own if item.role == "assistant" and not item.is_plain)
+    group_items = (items[position] for unit in group for position in unit.positions)
+    calls = (item for item in group_items if item.role == "assistant" and not item.is_plain)
     return any(_WITH_FILE.search(item.parts_json(), 0, SEARCHED_BYTES_MAX) for item in calls)

@@ -197,8 +197,9 @@ def _convert(
         text = str(error)
         where = text.rpartition("`$")[2].rstrip("`") if "`$" in text else ""
         valid = _valid_values(kind, where)
+        advice = f"; valid: {valid}" if valid else ""
         raise InvalidPolicyError(
-            f"{field}{where}: {text.split(' - at ')[0]}{valid and f'; valid: {valid}'}.",
+            f"{field}{where}: {text.split(' - at ')[0]}{advice}.",
             field=field + where,
         ) from None
 

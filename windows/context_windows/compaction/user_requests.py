@@ -90,8 +90,8 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
         first = items[unit.positions[0]]
         if type(first) is not MessageItem or first.is_prompt:
             continue
-        own = [items[position] for position in unit.positions]
-        if text := "\n".join([typed.text for typed in typed_texts(own)]):
+        unit_items = [items[position] for position in unit.positions]
+        if text := "\n".join([typed.text for typed in typed_texts(unit_items)]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
             turns[-1].steps[-1].append(unit)
@@ -104,24 +104,40 @@ def find_opening(items: Sequence[Item]) -> list[MessageItem]:
     """The first messages, if an app has put its standing context there. Codex sends its rules as
     user messages before the task, and aider sends files as a long user message with a short fixed
     answer."""
-    said: list[MessageItem] = []
+    messages = _first_messages(items)
+    greeting = len([*takewhile(lambda item: item.role == "assistant" and item.is_plain, messages)])
+    asked = [*takewhile(MessageItem.is_question, messages[greeting:])]
+    is_opening = 1 < len(asked) <= OPENING_QUESTIONS_MAX and asked[-1] is not items[-1]
+    count = greeting + len(asked) if is_opening else 0
+    for end, (message, answer) in enumerate(pairwise(messages), start=2):
+        if _is_acknowledged_context(message, answer):
+            count = end
+    return messages[:count]
+
+
+def _first_messages(items: Sequence[Item]) -> list[MessageItem]:
+    """Return the first messages of the conversation, without system messages, as far as the window
+    contains them without a gap."""
+    messages: list[MessageItem] = []
     beginning = [item for item in items[: OPENING_MAX + 1] if type(item) is not ListItem]
     for seq, item in enumerate(beginning[:OPENING_MAX], start=1):
         if type(item) is not MessageItem or item.seq != seq:
             break
         if item.role not in SYSTEM_ROLES:
-            said.append(item)
-    greeting = len([*takewhile(lambda item: item.role == "assistant" and item.is_plain, said)])
-    asked = [*takewhile(MessageItem.is_question, said[greeting:])]
-    is_opening = 1 < len(asked) <= OPENING_QUESTIONS_MAX and asked[-1] is not items[-1]
-    count = greeting + len(asked) if is_opening else 0
-    for at, (given, answer) in enumerate(pairwise(said), start=2):
-        if given.is_question() and answer.role == "assistant" and answer.is_plain:
-            text = _whole_text(answer) if answer.tokens <= ACKNOWLEDGMENT_CHARS_MAX else ""
-            is_fixed = len(text) <= ACKNOWLEDGMENT_CHARS_MAX and _ACKNOWLEDGMENT.fullmatch(text)
-            if is_fixed and len(_whole_text(given)) >= CONTEXT_CHARS_MIN:
-                count = at
-    return said[:count]
+            messages.append(item)
+    return messages
+
+
+def _is_acknowledged_context(message: MessageItem, answer: MessageItem) -> bool:
+    """Whether a long user message is answered only by a short acknowledgment, such as "Ok."."""
+    if not (message.is_question() and answer.role == "assistant" and answer.is_plain):
+        return False
+    if answer.tokens > ACKNOWLEDGMENT_CHARS_MAX:
+        return False  # The answer is too long, so there is no need to decode it.
+    text = _whole_text(answer)
+    if len(text) > ACKNOWLEDGMENT_CHARS_MAX or not _ACKNOWLEDGMENT.fullmatch(text):
+        return False
+    return len(_whole_text(message)) >= CONTEXT_CHARS_MIN
 
 
 def _whole_text(item: MessageItem) -> str:
@@ -137,10 +153,18 @@ def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
             continue
         calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
         asking.update(info.call_id for info in calls if _ASKING_TOOL.search(info.name))
-        has_text = item.role == "user" and any(info.kind == TEXT for info in item.parts)
-        has_reply = any(info.kind != CALL and info.call_id in asking for info in item.parts)
-        if has_text or has_reply or b'"The user d' in item.original:
+        if _may_have_typed_text(item, asking):
             yield from _typed_in(item, asking)
+
+
+def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
+    """Whether the message may contain text that a user wrote. This check avoids decoding most
+    tool results. `asking` contains the ids of the tool calls that ask the user a question."""
+    if item.role == "user" and any(info.kind == TEXT for info in item.parts):
+        return True
+    if any(info.kind != CALL and info.call_id in asking for info in item.parts):
+        return True
+    return b'"The user d' in item.original  # Both `_REFUSAL` and `_DENIAL` begin like this.
 
 
 def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:

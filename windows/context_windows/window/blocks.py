@@ -25,8 +25,8 @@ def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> lis
     if seq := block.seq or question_seq:
         position = next(at for at in reversed(range(len(items))) if items[at].is_message(seq))
     else:
-        said = (at for at, item in enumerate(items) if item.role not in SYSTEM_ROLES)
-        position = next(said, len(items))
+        non_system = (at for at, item in enumerate(items) if item.role not in SYSTEM_ROLES)
+        position = next(non_system, len(items))
     return [*items[:position], block, *items[position:]]
 
 
@@ -37,8 +37,8 @@ def profile_block(items: Iterable[Item]) -> Item | None:
 def unread_block(items: Sequence[Item]) -> Item | None:
     """The block that no model has read yet: only system messages follow its question. None if there
     is no such block."""
-    said = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
-    question, block = next(said, None), next(said, None)
+    non_system = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
+    question, block = next(non_system, None), next(non_system, None)
     if question is None or type(block) is not RecalledItem:
         return None
     return block if question.is_message(block.seq) else None

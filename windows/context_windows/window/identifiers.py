@@ -147,13 +147,7 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
 
 def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
     """The values in a text that their shape shows to be identifiers."""
-    if len(text) > chars_max:
-        # Without the two words that the cut may have split.
-        half = chars_max // 2
-        text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
-    # No pattern accepts an ordinary word, and it is much faster to remove them than to search them.
-    words = text.split(" ")
-    text = " ".join(["" if word.isalpha() and word.islower() else word for word in words])
+    text = _searchable_text(text, chars_max)
     taken: set[str] = set()
     for match in _IN_TEXT.finditer(text):
         value, kind = match[0], match.lastgroup or ""
@@ -166,6 +160,17 @@ def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
     for value in dict.fromkeys(_NAME.findall(text)):
         if value not in taken and len(value) <= NAME_CHARS_MAX and SIGN not in value:
             yield Found("name", value, WORD, False)
+
+
+def _searchable_text(text: str, chars_max: int) -> str:
+    """Return the text without its lowercase words, and without its middle if it is too long."""
+    if len(text) > chars_max:
+        # Without the two words that the cut may have split.
+        half = chars_max // 2
+        text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
+    # No pattern accepts an ordinary word, and it is much faster to remove them than to search them.
+    words = text.split(" ")
+    return " ".join(["" if word.isalpha() and word.islower() else word for word in words])
 
 
 def _id_strength(word: str) -> int:
@@ -190,12 +195,17 @@ def _in_json(root: Any) -> Iterator[Found]:
         if type(value) is str:
             string_chars -= min(len(value), WHOLE_CHARS_MAX)
             yield from _in_string(key, value)
-        elif type(value) is int and _ID_KEY.search(key) and abs(value) < 10**40:
+        elif type(value) is int and _is_numeric_id(key, value):
             yield Found(key, str(value), EXACT, True)
         elif type(value) is list and nesting < NESTING_MAX:
             pending += [(key, each, nesting + 1) for each in value[:VALUES_MAX][::-1]]
         elif type(value) is dict and nesting < NESTING_MAX:
             pending += [(*field, nesting + 1) for field in _fields(key, value)][::-1]
+
+
+def _is_numeric_id(key: str, number: int) -> bool:
+    """Whether a JSON integer has a field name such as `id` or `port`, and at most 40 digits."""
+    return _ID_KEY.search(key) is not None and abs(number) < 10**40
 
 
 def _decoded(text: str) -> Any:
@@ -205,9 +215,12 @@ def _decoded(text: str) -> Any:
     # The decoder's own limit of depth differs between replicas.
     depth = 0
     for bracket in re.findall(r'"(?>[^"\\]++|\\.)*+"?|([\[\]{}])', text):
-        depth += (bracket in ("[", "{")) - (bracket in ("]", "}"))
-        if depth > NESTING_MAX:
-            return text
+        if bracket in ("[", "{"):
+            depth += 1
+            if depth > NESTING_MAX:
+                return text
+        elif bracket in ("]", "}"):
+            depth -= 1
     try:
         return msgspec.json.decode(text)
     except msgspec.MsgspecError:

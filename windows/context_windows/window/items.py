@@ -6,7 +6,7 @@ Invariants: an item in a window never changes (an edit makes a new item); `token
 its parts plus its overhead.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, ClassVar, final
@@ -337,12 +337,7 @@ def edited(
     pin = item.pinned if pinned is None else pinned
     in_prefix = pin or item.is_prompt
     parts = item.parts if counts is None else recounted(item.parts, counts, cut_tokens, bare_tokens)
-    others = {*skip, *clear, *bare}
-    depths = {
-        part: depth
-        for part, depth in dict([*item.cuts, *cuts]).items()
-        if part not in others and 0 < depth <= len(parts[part].cut_tokens)
-    }
+    depths = _valid_depths([*item.cuts, *cuts], parts, {*skip, *clear, *bare})
     cut = tuple(sorted(depths.items()))
     old = item.skipped, item.cleared, item.cuts, item.stripped, item.counts, item.parts
     if (skip, clear, cut, bare, new_counts, parts) == old:
@@ -378,6 +373,18 @@ def edited(
         stripped=bare,
         file_weight=weigh_files(body),
     )
+
+
+def _valid_depths(
+    cuts: Iterable[tuple[int, int]], parts: Sequence[PartInfo], otherwise_edited: Container[int]
+) -> dict[int, int]:
+    """Return the truncation depth of each part, by position. The last entry of `cuts` for a part
+    wins. It is ignored if the part has another edit, or cannot be truncated to that depth."""
+    return {
+        part: depth
+        for part, depth in dict(cuts).items()
+        if part not in otherwise_edited and 0 < depth <= len(parts[part].cut_tokens)
+    }
 
 
 def recounted(

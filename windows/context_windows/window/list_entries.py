@@ -58,15 +58,12 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     @property
     def line(self) -> tuple[int, str]:
         """Identifiers with one key share a line, and so do the notes of one message."""
-        return self.seq * self.is_note, self.key
+        return (self.seq if self.is_note else 0), self.key
 
 
 def list_text(entries: Iterable[ListEntry]) -> str:
     """The entries that are shown."""
-    lines: dict[tuple[int, str], list[str]] = {}
-    for entry in entries:
-        if entry.is_shown:
-            lines.setdefault(entry.line, []).append(entry.value)
+    lines = _values_by_line(entries)
     values = [f"{key}: {', '.join(each)}" for (seq, key), each in lines.items() if not seq]
     notes = [
         f"{role}: " + "\n ".join([" ".join(lines[line]) for line in run])
@@ -74,22 +71,34 @@ def list_text(entries: Iterable[ListEntry]) -> str:
         if role != QUOTE
     ]
     quotes = [
-        f"- {text}" for (seq, key), own in lines.items() if seq and key == QUOTE for text in own
+        f"- {text}" for (seq, key), texts in lines.items() if seq and key == QUOTE for text in texts
     ]
-    return "\n".join(
-        [
-            *(values and [VALUES_HEADING, *values]),
-            *(notes and [NOTES_HEADING, *notes]),
-            *(quotes and [QUOTES_HEADING, *quotes, QUOTES_END]),
-        ]
-    )
+    output: list[str] = []
+    if values:
+        output += [VALUES_HEADING, *values]
+    if notes:
+        output += [NOTES_HEADING, *notes]
+    if quotes:
+        output += [QUOTES_HEADING, *quotes, QUOTES_END]
+    return "\n".join(output)
+
+
+def _values_by_line(entries: Iterable[ListEntry]) -> dict[tuple[int, str], list[str]]:
+    """Group the values of the shown entries by `ListEntry.line`."""
+    lines: dict[tuple[int, str], list[str]] = {}
+    for entry in entries:
+        if entry.is_shown:
+            lines.setdefault(entry.line, []).append(entry.value)
+    return lines
 
 
 def list_tokens(entries: Iterable[ListEntry]) -> int:
     """The cost of `list_text` as a message."""
     shown = [entry for entry in entries if entry.is_shown]
     keys = dict(sorted([(entry.line, entry.key_tokens) for entry in shown]))  # the highest
-    headings = HEADING_TOKENS + NOTES_HEADING_TOKENS * any(entry.is_note for entry in shown)
+    headings = HEADING_TOKENS
+    if any(entry.is_note for entry in shown):
+        headings += NOTES_HEADING_TOKENS
     return headings + sum(keys.values()) + sum([entry.value_tokens for entry in shown])
 
 

@@ -102,7 +102,8 @@ def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) 
     )
     if _is_question(sentence):
         novelty //= QUESTION_DIVISOR
-    return novelty // (tokens + SENTENCE_TOKENS) + USER_WEIGHT * (role == "user")
+    weight = novelty // (tokens + SENTENCE_TOKENS)
+    return weight + USER_WEIGHT if role == "user" else weight
 
 
 def may_retract(sentence: str) -> bool:

@@ -57,8 +57,10 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
         own value. An override remembers the own values that it replaces."""
         values, overridden = list[bytes](), list[bytes | None]()
         present = self.instructions, self.tools
-        for value, own, given in zip(present, self.overridden, (instructions, tools), strict=True):
-            kept = value if own is None else own
+        for value, saved, given in zip(
+            present, self.overridden, (instructions, tools), strict=True
+        ):
+            kept = value if saved is None else saved
             values.append(kept if given is None else given)
             overridden.append(kept if is_override and kept != values[-1] else None)
         return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))

@@ -91,8 +91,8 @@ def with_unit_items(
     # Waiting calls never leave the window, so the calls of this unit no longer wait.
     scratch.end_waiting()
     block = scratch.items
-    gone = _find_positions(items, block)
-    rest = [item for index, item in enumerate(items) if index not in gone]
+    replaced = _find_positions(items, block)
+    rest = [item for index, item in enumerate(items) if index not in replaced]
     first = min(item.seq for item in block)
     # Between two units, so that no result is separated from its call.
     starts = (unit.positions[0] for unit in link(rest).units)
@@ -113,13 +113,13 @@ def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
         if type(item) is MessageItem
         for part, _ in item.active_parts()
     }
-    gone = {
+    found = {
         position
         for position, item in enumerate(items)
         if type(item) is MessageItem
         and any((item.seq, part) in parts for part, _ in item.active_parts())
     }
-    left = {id(items[position]) for position in gone}
+    found_ids = {id(items[position]) for position in found}
     open_calls = [call for calls in link(items).open_calls.values() for call in calls]
-    markers = {id(call.marker) for call in open_calls if id(call.item) in left}
-    return gone | {position for position, item in enumerate(items) if id(item) in markers}
+    markers = {id(call.marker) for call in open_calls if id(call.item) in found_ids}
+    return found | {position for position, item in enumerate(items) if id(item) in markers}

@@ -217,21 +217,21 @@ def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) ->
 def _merge(left: int, right: int, unit_of: list[Unit]) -> None:
     """Merge the units at two positions; the smaller one becomes empty. The first of `positions`
     stays the lowest. `_finish` sorts the others."""
-    keep, gone = unit_of[left], unit_of[right]
-    if keep is gone:
+    larger, smaller = unit_of[left], unit_of[right]
+    if larger is smaller:
         return
-    if len(gone.positions) > len(keep.positions):
-        keep, gone = gone, keep
-    for position in gone.positions:
-        unit_of[position] = keep
-    joint = len(keep.positions)
-    keep.positions.extend(gone.positions)
-    if keep.positions[joint] < keep.positions[0]:
-        keep.positions[0], keep.positions[joint] = keep.positions[joint], keep.positions[0]
-        keep.summary = gone.summary
-    keep.tokens += gone.tokens
-    keep.in_prefix = keep.in_prefix or gone.in_prefix
-    gone.positions = []
+    if len(smaller.positions) > len(larger.positions):
+        larger, smaller = smaller, larger
+    for position in smaller.positions:
+        unit_of[position] = larger
+    joint = len(larger.positions)
+    larger.positions.extend(smaller.positions)
+    if larger.positions[joint] < larger.positions[0]:
+        larger.positions[0], larger.positions[joint] = larger.positions[joint], larger.positions[0]
+        larger.summary = smaller.summary
+    larger.tokens += smaller.tokens
+    larger.in_prefix = larger.in_prefix or smaller.in_prefix
+    smaller.positions = []
 
 
 def _finish(
@@ -306,7 +306,9 @@ class Analysis(msgspec.Struct, eq=False):
         """Add a unit to the floor."""
         if unit.floor and (unit.in_prefix or unit.waiting or unit in (*self.newest, *self.first)):
             return
-        self.counted -= len(unit.positions) - (unit is self.last_user)
+        self.counted -= len(unit.positions)
+        if unit is self.last_user:
+            self.counted += 1  # The last user message was not counted in the first place.
         self.first.append(unit)
         self.kept.append(unit)
         unit.floor = True
@@ -338,17 +340,17 @@ def analyse(items: Sequence[Item], keep_first: int = 0) -> Analysis:
 
 
 def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
-    said = (
+    non_system = (
         position
         for position, item in enumerate(items)
         if item.role not in SYSTEM_ROLES and type(item) is not ListItem
     )
-    asked = (
+    from_user = (
         position
         for position, item in enumerate(items)
         if item.role == "user" and not item.is_results_alone() and type(item) is not ListItem
     )
-    return [*islice(said, keep_first), *islice(asked, 1)]
+    return [*islice(non_system, keep_first), *islice(from_user, 1)]
 
 
 def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:

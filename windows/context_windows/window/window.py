@@ -277,12 +277,12 @@ class Window:
         self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body) + item.file_weight
-        mine = UnitTotals(item.tokens, 1, item.in_prefix_itself)
-        if mine.in_prefix:
-            self._add_to_prefix(mine)
+        totals = UnitTotals(item.tokens, 1, item.in_prefix_itself)
+        if totals.in_prefix:
+            self._add_to_prefix(totals)
         for each in linked_totals:
-            mine = self._bind(each.root(), mine)
-        return mine
+            totals = self._bind(each.root(), totals)
+        return totals
 
     def _bind(self, left: UnitTotals, right: UnitTotals) -> UnitTotals:
         if left is right:
@@ -317,18 +317,18 @@ class Window:
         """
         if item.is_blank():
             return ()
-        gone: list[int] = []
+        removed_parts: list[int] = []
         seqs: list[int] = []
         if self.unloaded.totals.count and self._may_repeat(item):
             self._load_prefix()  # the call may be unloaded
         if type(item) is MessageItem and self._may_repeat(item):
-            gone, seqs = self._replace_results(item)
+            removed_parts, seqs = self._replace_results(item)
         late: list[tuple[int, OpenCall]] = []
         opened: list[OpenCall] = []
         linked_totals: list[UnitTotals] = []
-        own = UnitTotals(0, 0, False)
+        item_totals = UnitTotals(0, 0, False)
         for part, info in item.active_parts():
-            if part in gone:
+            if part in removed_parts:
                 continue
             if info.kind == PROVIDER_SUMMARY:
                 self.is_discount_due = True
@@ -339,21 +339,21 @@ class Window:
                     self.is_stale = True
                     self._note_change()
                 else:
-                    gone.append(part)
+                    removed_parts.append(part)
             elif call is not None and call.marker is not None:
                 late.append((part, call))
-                gone.append(part)
+                removed_parts.append(part)
             elif call is not None:
                 linked_totals.append(call.unit_totals)
                 self.waiting -= 1
             if opens_call(info):
-                opened.append(OpenCall(item, info.call_id, part, self.calls, own))
+                opened.append(OpenCall(item, info.call_id, part, self.calls, item_totals))
                 self.open_calls.setdefault(info.call_id, []).append(opened[-1])
                 self.calls += 1
                 self.waiting += 1
-        rest = _without(item, gone)
+        rest = _without(item, removed_parts)
         if rest is not None:
-            self._push_rest(rest, own, opened, linked_totals)
+            self._push_rest(rest, item_totals, opened, linked_totals)
         if late:
             self._place_late_results(as_message(item), late)
         return (*seqs, *[call.item.seq for _, call in late])
@@ -382,31 +382,11 @@ class Window:
         Returns the positions of the parts that leave the item, which include results without a
         call, and the seqs of the calls whose results changed.
         """
-        # A batch may have a thousand results without a call. To link the whole window for each
-        # would stop the shard for seconds, so only items with the same ids take part.
-        ids = {info.call_id for _, info in item.active_parts() if info.call_id}
-        related = [
-            position
-            for position, each in enumerate(self.recent)
-            if not each.is_plain and any(info.call_id in ids for info in each.parts)
-        ]
-        own = len(related)
-        links = link([*[self.recent[position] for position in related], item])
-        gone = [part for position, part in links.orphans if position == own]
-        placed: dict[int, PlacedResult] = {}
-        for result in links.repeats:
-            earlier = result.earlier
-            if result.position != own or earlier is None:
-                continue
-            if earlier.position != own:
-                if _may_leave(self.recent[related[earlier.position]], earlier.part):
-                    placed[result.part] = earlier
-            elif _may_leave(item, earlier.part):
-                gone.append(earlier.part)
-                if earlier.part in placed:
-                    placed[result.part] = placed.pop(earlier.part)
+        related = self._related_positions(item)
+        related_items = [self.recent[position] for position in related]
+        removed_parts, placed = _find_replacements(related_items, item)
         if not placed:
-            return gone, []
+            return removed_parts, []
         changes: dict[int, dict[int, Item]] = {}
         for part, earlier in placed.items():
             changes.setdefault(related[earlier.position], {})[earlier.part] = _only(item, {part})
@@ -420,10 +400,25 @@ class Window:
         ]
         self.is_stale = True
         self._note_change()
-        return [*gone, *placed], seqs
+        return [*removed_parts, *placed], seqs
+
+    def _related_positions(self, item: MessageItem) -> list[int]:
+        """Return the positions in `recent` of the items that share a call id with `item`."""
+        # A batch may have a thousand results without a call. To link the whole window for each
+        # would stop the shard for seconds, so only items with the same ids take part.
+        ids = {info.call_id for _, info in item.active_parts() if info.call_id}
+        return [
+            position
+            for position, each in enumerate(self.recent)
+            if not each.is_plain and any(info.call_id in ids for info in each.parts)
+        ]
 
     def _push_rest(
-        self, rest: Item, own: UnitTotals, opened: list[OpenCall], linked_totals: list[UnitTotals]
+        self,
+        rest: Item,
+        item_totals: UnitTotals,
+        opened: list[OpenCall],
+        linked_totals: list[UnitTotals],
     ) -> None:
         for call in opened:
             call.item = rest
@@ -431,7 +426,7 @@ class Window:
             self.end_waiting()
         if rest.role in self.pending_reasoning:
             linked_totals.append(self.pending_reasoning.pop(rest.role)[1])
-        unit_totals = self._push_linked(rest, [own, *linked_totals])
+        unit_totals = self._push_linked(rest, [item_totals, *linked_totals])
         if rest.is_reasoning_alone():
             self.pending_reasoning[rest.role] = (rest, unit_totals)
             self.reasoning_roles.add(rest.role)
@@ -521,14 +516,14 @@ class Window:
         of their items, `tokens` their cost."""
         items = self.items
         if self.open_calls or self.pending_reasoning:
-            left = {id(items[position]) for position in gone}
+            dropped_ids = {id(items[position]) for position in gone}
             self.pending_reasoning = {
                 role: each
                 for role, each in self.pending_reasoning.items()
-                if id(each[0]) not in left
+                if id(each[0]) not in dropped_ids
             }
             kept = {
-                call_id: [call for call in calls if id(call.item) not in left]
+                call_id: [call for call in calls if id(call.item) not in dropped_ids]
                 for call_id, calls in self.open_calls.items()
             }
             self.open_calls = {call_id: calls for call_id, calls in kept.items() if calls}
@@ -644,7 +639,35 @@ def joined(items: Iterable[Item]) -> Window:
     return window
 
 
-def _may_leave(item: Item, part: int) -> bool:
+def _find_replacements(
+    earlier_items: Sequence[Item], item: MessageItem
+) -> tuple[list[int], dict[int, PlacedResult]]:
+    """Match the tool results of a new `item` with earlier results of the same calls.
+
+    Returns the positions of the item's parts to drop, which are results without a call and results
+    that the item itself supersedes. Also returns, by part position, the result in `earlier_items`
+    that each of the item's parts replaces.
+    """
+    item_position = len(earlier_items)
+    links = link([*earlier_items, item])
+    dropped = [part for position, part in links.orphans if position == item_position]
+    placed: dict[int, PlacedResult] = {}
+    for result in links.repeats:
+        earlier = result.earlier
+        if result.position != item_position or earlier is None:
+            continue
+        if earlier.position != item_position:
+            if _is_replaceable(earlier_items[earlier.position], earlier.part):
+                placed[result.part] = earlier
+        elif _is_replaceable(item, earlier.part):
+            # Both results are in the new item, so the later result inherits the other's target.
+            dropped.append(earlier.part)
+            if earlier.part in placed:
+                placed[result.part] = placed.pop(earlier.part)
+    return dropped, placed
+
+
+def _is_replaceable(item: Item, part: int) -> bool:
     """Whether a later result of the same call replaces this result. A `running` or pinned result,
     or one inside a summary or a UI part, is not replaced: both results stay."""
     info = item.parts[part]
@@ -670,14 +693,14 @@ def _split(item: MessageItem, changes: Mapping[int, Item]) -> list[Item]:
     return [each for each in (*pieces, _only(item, kept)) if not each.is_blank()]
 
 
-def _without(item: Item, gone: list[int]) -> Item | None:
-    """The item without the parts at `gone`; None if no part is left. A summary is kept whole or
-    dropped."""
-    if not gone:
+def _without(item: Item, removed_parts: list[int]) -> Item | None:
+    """Return the item without the parts at these positions, or None if no part remains. A summary
+    cannot lose single parts, so it is dropped as a whole."""
+    if not removed_parts:
         return item
     if type(item) is not MessageItem:
         return None
-    rest = edited(item, skipped=gone)
+    rest = edited(item, skipped=removed_parts)
     return None if rest.is_blank() else rest
 
 
