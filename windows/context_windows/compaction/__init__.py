@@ -1,12 +1,32 @@
-"""Compaction: when a window shrinks, and what leaves it. Pure.
+"""Compaction: decides when a window is too large, and what to remove from it. It does no I/O.
 
     strategy = parse_strategy("last_n", {"clear_tool_results": True})
     outcome = compact(window, Plan(8_192, 1.0, 0.5, strategy, items_max=10_000))
 
-- `plan` has the trigger and the target, `strategies` and `options` the settings, and `edits` what
-  each of them does. `shortening` cuts messages that are too large, and `eviction` removes messages.
-  `kept_units` chooses the task and the results that stay.
-- `compactors` has the settings of a model or a webhook that writes summaries. The server calls it.
-- `history_replay` makes the window of a whole history.
-- `explanations` says why a message left the window.
+Terms (the package `window` defines more, such as item, seq and turn):
+
+- The *pinned prefix* is mainly the leading system messages and the pinned messages. The *room* is
+  the token budget minus the pinned prefix.
+- The *trigger* and the *target* are shares of the room. A compaction starts when the other messages
+  exceed the trigger, and shrinks them to about the target.
+- A *unit* is a group of messages that are kept or removed together, such as a tool call and its
+  result. The *floor* consists of the units that are never evicted, such as the pinned prefix and
+  the last user message.
+- A *request* is text that a user really wrote, rather than an output that an app sends in the
+  user's role. A *step* is one response of the model, with the outputs that it caused.
+- To *evict* is to remove whole units. A *cut* truncates a long part by removing its middle, and a
+  greater *depth* removes more. An *edit* is a strategy's way to shrink old messages, such as
+  clearing their tool results.
+- The *list* is one message with identifiers, sentences (*notes*) or user messages (*quotes*) from
+  the removed messages. A *block* is a message that quotes what a search has recalled.
+- A *compactor* is a model or a webhook that the server calls to write summaries.
+
+Modules:
+
+- `plan` is the entry point. `strategies`, `options` and `compactors` parse a policy's settings.
+- `shortening` truncates messages, `edits` applies a strategy's edits, and `eviction` removes units.
+- `user_requests`, `kept_units`, `steps` and `pauses` contain the rules of the strategy `auto`.
+- `list_builder` chooses the entries of the list.
+- `history_replay` builds the window of a whole history.
+- `explanations` reports why a message is missing from a window.
 """

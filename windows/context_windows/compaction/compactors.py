@@ -1,7 +1,8 @@
-"""The configurations of the compactors outside the state machine: a model or a webhook.
+"""The settings of compactors: a model or a webhook that the server calls to write summaries.
 
-The state machine treats both as `manual`: it evicts above the budget only. The leader of a
-shard runs them, and their result comes back as a rewrite of a range.
+Such a call is too slow for the replicated state machine, which therefore treats both strategies
+like `manual` and evicts only above the budget. The leader of a shard calls the compactor, and then
+replaces a range of messages with the result.
 """
 
 import re
@@ -20,46 +21,48 @@ _URL = re.compile(
     (?:[/?\#][!-~]*)?""",
     re.ASCII | re.IGNORECASE | re.VERBOSE,
 )
-"""Replicas must accept the same URLs (W5), and `urllib.parse` differs between Python releases."""
+"""Matches an HTTP or HTTPS URL. `urllib.parse` is not used because it differs between Python
+releases, and all replicas must accept the same URLs (W5)."""
 URL_CHARS_MAX = 2_048
 TEXT_CHARS_MAX = 16_000
 
 
 class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The settings that all outside compactors have."""
+    """The settings shared by the strategies that call a model or a webhook for summaries."""
 
     max_tokens: int = 1_000
-    """Maximum size of the replacement, [16, 100_000]."""
+    """Maximum size of a summary in tokens, from 16 to 100,000."""
     timeout_s: float = 60.0
-    """Time in which the compactor must respond, [0.1, 3600]."""
+    """How long to wait for the endpoint's response, from 0.1 to 3,600 seconds."""
     runs_per_hour: int = 30
-    """Maximum number of runs for one context in an hour, [1, 10_000]."""
+    """Maximum number of summarization runs per context and hour, from 1 to 10,000."""
 
     def address(self) -> str:
-        """What its failures have in common: the endpoint that it calls."""
+        """Return the URL that this compactor calls. The server limits concurrent runs by this
+        address."""
         return ""
 
     def check(self, field: str) -> None:
-        """Raises `InvalidPolicyError` for a value that is out of range. `field` is the config's
-        path."""
+        """Raise `InvalidPolicyError` if a setting is invalid. `field` is the config's path in the
+        request, for the error message."""
         check_range(self.max_tokens, 16, 100_000, f"{field}.max_tokens")
         check_range(self.timeout_s, 0.1, 3600, f"{field}.timeout_s")
         check_range(self.runs_per_hour, 1, 10_000, f"{field}.runs_per_hour")
 
 
 class Summarize(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A summary by a model."""
+    """The config of the strategy `summarize`, which asks a model to summarize old messages."""
 
     endpoint: str
     """The base URL of the API, such as `https://api.openai.com/v1`."""
     model: str
     api: Literal["openai", "anthropic"] = "openai"
     key: str | None = None
-    """The name of a file in `compactor_keys_dir`."""
+    """The name of the file in the server's `compactor_keys_dir` that contains the API key."""
     prompt: str | None = None
-    """Instructions in place of the built-in ones."""
+    """Instructions for the summarizing model, which replace the built-in instructions."""
     parameters: dict[str, Any] = msgspec.field(default_factory=dict)
-    """More members for the body of the request, such as `temperature`."""
+    """Additional fields for the body of the request to the model, such as `temperature`."""
 
     def address(self) -> str:
         return self.endpoint
@@ -74,11 +77,13 @@ class Summarize(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class Webhook(Compactor, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A replacement by an HTTP endpoint of your own."""
+    """The config of the strategy `webhook`, which asks your HTTP endpoint to replace old
+    messages."""
 
     url: str
     key: str | None = None
-    """The name of a file in `compactor_keys_dir`, which signs the requests."""
+    """The name of the file in the server's `compactor_keys_dir` that contains the key for signing
+    the requests."""
 
     def address(self) -> str:
         return self.url
@@ -93,7 +98,7 @@ COMPACTORS: dict[str, type[Compactor]] = {
     "summarize": Summarize,
     "webhook": Webhook,
 }
-"""By the name of the strategy."""
+"""The config class of each strategy that calls an external service, by the strategy's name."""
 
 
 def _check_length(text: str, most: int, field: str) -> None:

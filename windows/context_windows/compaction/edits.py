@@ -1,16 +1,18 @@
-"""The edits of strategies and options. Each leaves the floor and pinned units whole.
+"""The edits that shrink old messages before any message is evicted.
 
-`clear_tool_results` replaces old tool results by a short placeholder. The newest results, errors,
-and results of excluded tools and of tools that the provider ran stay. The floor includes the newest
-unit, whose results the model has not read yet. If the pass gains too little, it changes nothing,
-because each rewrite invalidates the provider's prompt cache.
+No edit changes the floor (the messages that are never evicted, including the pinned messages).
 
-`clear_media` replaces old images, files, sound and video by a short note. The text around them
-stays. So do the newest media, errors, and results of tools that the provider ran.
+`clear_tool_results` replaces old tool results with a short placeholder. It keeps the newest
+results, errors, and the results of excluded tools and of tools that the provider ran. Results that
+the model has not read yet are in the floor. If the edit would save too little, it changes nothing,
+because every change invalidates the provider's prompt cache.
 
-`skip_parts` leaves parts of certain types out of older messages, all at once. A call and its result
-leave together, and only if both types match, and with them the reasoning that led to the call.
-Other reasoning leaves only finished turns, also that in tags of an answer's text.
+`clear_media` replaces old images, files, audio and video with a short note, and keeps the text
+around them. It also keeps the newest media, errors, and the results of tools that the provider ran.
+
+`skip_parts` removes all parts of certain types from older messages. A tool call and its result are
+removed together, and only if both types match. The reasoning that led to the call is removed with
+them. Other reasoning, including `<think>` tags in an answer, is removed only from finished turns.
 """
 
 from collections import defaultdict
@@ -34,7 +36,8 @@ from context_windows.window.units import Analysis, Unit
 
 
 class _Position(NamedTuple):
-    """A part of an item: the positions of both, and its info."""
+    """A message part with its location: the item's position in the window, and the part's position
+    in the item."""
 
     item: int
     part: int
@@ -43,16 +46,19 @@ class _Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClearToolResults:
-    """`keep_last` counts results, newest first; `exclude_tools` are names of calls;
-    `clear_at_least` is in tokens."""
+    """The edit that replaces old tool results with a placeholder.
+
+    It keeps the newest `keep_last` results, and the results of the tools named in `exclude_tools`.
+    It does nothing unless it saves at least `clear_at_least` tokens.
+    """
 
     keep_last: int
     exclude_tools: frozenset[str]
     clear_at_least: int
 
     def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
-        """The items with old results cleared, or None if that would gain nothing or less than
-        `clear_at_least`."""
+        """Return the items with old tool results cleared. Returns None if that would save no
+        tokens, or fewer than `clear_at_least`."""
         pairs = list(_pairs(items, analysis))
         older = pairs[: max(0, len(pairs) - self.keep_last)]
         cleared: dict[int, list[int]] = defaultdict(list)
@@ -78,7 +84,8 @@ class ClearToolResults:
 def _pairs(
     items: Sequence[Item], analysis: Analysis
 ) -> Iterator[tuple[_Position | None, _Position]]:
-    """All results in live items, each with its call unless that has left."""
+    """Yield (call, result) for each tool result in the window's messages, oldest first. The call is
+    None if it is no longer in the window."""
     calls: dict[tuple[int, str], _Position] = {}
     for position, item in enumerate(items):
         if item.is_plain or type(item) is MarkerItem:
@@ -96,12 +103,12 @@ def _pairs(
 
 @dataclass(frozen=True, slots=True)
 class ClearMedia:
-    """`keep_last` counts parts with media, newest first."""
+    """The edit that replaces old media with a note. The newest `keep_last` media parts are kept."""
 
     keep_last: int
 
     def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
-        """The items without their old media, or None if that would gain nothing."""
+        """Return the items without their old media, or None if that would save no tokens."""
         found = find_media(items)
         old = [
             (position, part)
@@ -119,15 +126,18 @@ def _stripping_saves_tokens(item: MessageItem, part: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class SkipParts:
-    """`kinds` are prefixes of part types; `keep_last` counts the newest messages that stay whole,
-    rounded out to units."""
+    """The edit that removes the message parts whose type starts with one of `kinds`.
+
+    The newest `keep_last` messages are not edited, nor are the tool calls, results and reasoning
+    that belong to them.
+    """
 
     kinds: tuple[str, ...]
     keep_last: int
 
     def __call__(self, items: Sequence[Item], analysis: Analysis, tokens: int) -> list[Item] | None:
-        """The items without the matching parts; messages without any part left are dropped. None if
-        nothing matches."""
+        """Return the items without the matching parts, or None if no part matches. A message that
+        loses all its content is dropped."""
         kept = self._kept_units(items, analysis)
         result: dict[int, Item | None] = {}
         for unit in analysis.units:
@@ -206,8 +216,8 @@ class SkipParts:
         return part.kind != REASONING or is_finished
 
     def _skippable_calls(self, items: Sequence[Item], unit: Unit) -> dict[str, bool]:
-        """By call id, whether all calls and results with that id in the unit match. A marker leaves
-        with its call."""
+        """Map each tool call id in the unit to whether the call and all its results match `kinds`.
+        Placeholder results are ignored, because they are removed with their call."""
         matches: dict[str, bool] = {}
         for position in unit.positions:
             item = items[position]

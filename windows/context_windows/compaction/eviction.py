@@ -1,9 +1,11 @@
 """Evicts messages from a window, as the last step of a compaction.
 
-Eviction removes units until the window meets its goal, and leaves something to work with. Earlier
-turns leave whole, then summaries, then units of the last turn, oldest first. The turn with which
-too little would be left is thinned instead: its middle leaves, and its question and its last answer
-are shortened. The strategy `auto` thins every turn, and never shortens an old step.
+Eviction removes units (messages that stay together) until the window meets its goal. It removes
+whole earlier turns first, then summaries, and then the units of the last turn, oldest first.
+
+If removing a turn would leave the model too little to work with, that turn is thinned instead: its
+middle is evicted, and its question and last answer are truncated. The strategy `auto` thins every
+turn, and never truncates an old step (a tool call with its output).
 """
 
 from collections import Counter, deque
@@ -19,38 +21,48 @@ from context_windows.window.units import Analysis, Unit
 from context_windows.window.window import Window
 
 WHOLE_STEP_TRIGGER = 0.75
-"""Up to this share of the trigger, a large step stays if too little would be left without it."""
+"""A large agent step is kept if evicting it would leave too little, as long as the window stays
+within this share of the size that triggers a compaction."""
 
 SUMMARY_MESSAGES_MAX = 2
-"""A summary may have the model's reply to it. A longer replacement leaves as turns do."""
+"""Maximum number of non-system messages in a replacement that counts as a summary: the summary and
+the model's reply to it. A longer replacement is evicted turn by turn, like a conversation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """The end of a compaction: at most `tokens` in the body, `count` counted messages, `items`
-    items and `size` bytes."""
+    """The limits to which a compaction shrinks a window. Token limits do not include the pinned
+    prefix (system and pinned messages)."""
 
     tokens: int
+    """The number of tokens to shrink to."""
     tokens_min: int
-    """Half of the target. A compaction ends below it only if nothing else can stay."""
+    """The fewest tokens that should remain: half of the target. A compaction ends with fewer only
+    if nothing else can be kept."""
     tokens_max: int
-    """What cannot be shortened stays up to here, if less than `tokens_min` would be left."""
+    """The most tokens that may remain. Messages that cannot be truncated to `tokens` are kept up to
+    this limit if evicting them would leave fewer than `tokens_min`."""
     count: int | None
+    """Maximum number of messages that count toward the strategy's `limit`, or None for no limit."""
     items: int
+    """Maximum number of items of all kinds."""
     size: int
+    """Maximum size of the window in bytes."""
     keeps_summaries: bool = False
-    """Whether summaries leave last, and only above `tokens_max`: a compactor can still summarize
-    the messages that leave, but a summary would be lost."""
+    """Whether summaries are evicted last, and only above `tokens_max`. A compactor can still
+    summarize evicted messages later, but an evicted summary would be lost."""
     has_whole_steps: bool = False
-    """Whether the steps of every turn leave one by one, and none is shortened."""
+    """Whether the agent steps of every turn are evicted one by one, and never truncated."""
 
     def is_met(self, window: Window, analysis: Analysis) -> bool:
+        """Whether the window is within all limits of this goal."""
         return window.tokens - window.prefix_tokens <= self.tokens and self.allows(
             analysis.counted, len(window.items), window.size_bytes
         )
 
     def allows(self, counted: int, total: int, size: int) -> bool:
-        """Whether the limits besides tokens are met."""
+        """Whether a window meets all limits except the token limit. The window has `counted`
+        messages that count toward `count`, `total` items and `size` bytes."""
         return (
             total <= self.items
             and size <= self.size
@@ -59,7 +71,8 @@ class Goal:
 
 
 def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
-    """Bring the window to its goal, or to its floor. Returns the messages that left."""
+    """Remove old messages until the window meets its goal, or only protected messages remain. The
+    oldest remaining turn may be truncated. Returns the ranges of the evicted messages."""
     items = window.items
     eviction = _Eviction(window, analysis, goal)
     eviction.choose()
@@ -161,7 +174,7 @@ class _Eviction:
 
 
 def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
-    """The units that may leave, in groups that leave together."""
+    """Return the evictable units in groups that are evicted together, in the order of eviction."""
     turns: dict[tuple[int, int], list[Unit]] = {}
     conversations = _conversations(items)
     questions = 0
@@ -186,8 +199,12 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
 
 
 def _conversations(items: Sequence[Item]) -> set[int]:
-    """The versions of the replacements that are turns, not a summary: such as a window that a
-    client has edited and sent back. Positions tell it, also when the first turns have left."""
+    """Return the context versions at which messages were replaced by a conversation rather than a
+    summary, such as a window that a client edited and sent back.
+
+    The check uses each item's original position in the replacement, so it still works after the
+    first turns were evicted.
+    """
     replaced = [item for item in items if type(item) is SummaryItem]
     systems = Counter(item.origin[0] for item in replaced if item.role in SYSTEM_ROLES)
     origins = (item.origin for item in replaced)
@@ -195,7 +212,8 @@ def _conversations(items: Sequence[Item]) -> set[int]:
 
 
 def _thinning_order(items: Sequence[Item], turn: list[Unit]) -> list[list[Unit]]:
-    """The units of a turn one by one, and at last its question with its last answer."""
+    """Split a turn into groups to evict one by one: each unit in its middle, and finally its
+    question together with its last answer."""
     roles = {unit: items[unit.positions[0]].role for unit in turn}
     questions = [unit for unit in turn if roles[unit] == "user"]
     answers = [unit for unit in turn if roles[unit] != "user" and roles[unit] not in SYSTEM_ROLES]

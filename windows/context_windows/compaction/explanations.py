@@ -1,8 +1,9 @@
-"""What became of each message: whether a window has it, and if not, which rewrite removed it and
-why.
+"""Explains what happened to each message: whether it is in a window, or else when and why it was
+removed.
 
-Each rewrite stores the messages that it removed (`diff_extents`). An `Explanation` reads them from
-the newest rewrite back. Invariant: it gives every message exactly one state.
+Each rewrite of a window, such as a compaction, records the messages that it removed
+(`diff_extents`). An `Explanation` reads those records from the newest to the oldest. Invariant: it
+assigns exactly one state to every message.
 """
 
 from bisect import bisect_left, bisect_right
@@ -47,26 +48,39 @@ State = Literal[
     "other_branch",
     "hidden",
 ]
-"""`here`, `shortened` (without the middle of long parts), `cleared` (without the text of a tool
-result, long arguments or media) and `partial` (without some of its parts) are in the window. A
-block quotes `recalled` ones, and a summary stands for `summarized` ones. The others have left:
-`skipped` by the strategy, `evicted`, or `replaced` by hand or by a newer result of the same call.
-`blank` ones have nothing for a model. `unknown` ones left before the history was restored. The
-active branch does not have those in `other_branch`, and a user has taken out the `hidden` ones."""
+"""What happened to a message of the history, as seen from one window.
+
+- `here`: the message is in the window, unchanged.
+- `shortened`: it is in the window, but the middle of a long part was removed.
+- `cleared`: it is in the window, but without a tool's output or without media.
+- `partial`: it is in the window, but some of its parts were removed.
+- `recalled`: it was removed, but a block of recalled messages quotes it.
+- `summarized`: a summary replaces it.
+- `skipped`: an edit of the strategy removed it.
+- `evicted`: it was removed to meet a limit.
+- `replaced`: a client replaced it, or a newer result of the same tool call did.
+- `blank`: it contains nothing that a model would read.
+- `unknown`: the record of its removal is missing, for example after a restore.
+- `other_branch`: it is not on the active branch.
+- `hidden`: a user has hidden it.
+"""
 
 
 class Why(msgspec.Struct, frozen=True, array_like=True):
-    """What a rewrite did to messages, except for the summaries, which its window has."""
+    """The record of which messages a rewrite of the window removed or edited, and why. Summarized
+    messages are not recorded, because the summaries in the window name them."""
 
     compaction: str = ""
-    """The limit that the window exceeded; see `Outcome`."""
+    """The reason for the compaction, as in `Outcome.reason`. Empty if nothing was compacted."""
     command: str = ""
-    """The kind of command, which is the reason for all other changes."""
+    """The kind of command that rewrote the window, such as `append`. It is the reason for all
+    changes that no compaction made."""
     skipped: tuple[Range, ...] = ()
     evicted: tuple[Range, ...] = ()
     replaced: tuple[Range, ...] = ()
     edited: tuple[int, ...] = ()
-    """The seqs of messages in the window that lost parts, results or text."""
+    """The sequence numbers of the messages that stayed in the window, but lost parts, tool results
+    or text."""
 
 
 UNCHANGED = Why()
@@ -75,7 +89,8 @@ UNCHANGED = Why()
 def diff_extents(
     before: Sequence[Extent], after: Sequence[Extent], outcome: Outcome, command: str
 ) -> Why:
-    """Compare the extents of a window before and after a rewrite."""
+    """Compare the stored forms of a window before and after a rewrite, and return which messages
+    were removed or edited, and why."""
     kept = merged(_covered(after))
     evicted = without(merged(outcome.evicted), kept)
     skipped = without(merged(outcome.skipped), kept)
@@ -99,8 +114,8 @@ def diff_extents(
 
 
 def first_change(before: Sequence[Extent], after: Sequence[Extent]) -> int | None:
-    """The lowest seq that may stand behind the first difference between two windows, as a model
-    gets them. None if the second one only continues the first."""
+    """Return the lowest sequence number that may come after the first difference between two
+    windows, as a model reads them. Returns None if `after` only appends to `before`."""
     old, new = list(_contents(before)), list(_contents(after))
     same = next((at for at, (a, b) in enumerate(zip(old, new, strict=False)) if a != b), len(new))
     if same >= len(old):
@@ -110,7 +125,8 @@ def first_change(before: Sequence[Extent], after: Sequence[Extent]) -> int | Non
 
 
 def _contents(extents: Iterable[Extent]) -> Iterator[tuple[int, object]]:
-    """For each item: its seq if it is a message, else 0, and what else decides its text."""
+    """Yield a comparable key for each item: its sequence number, or 0 if it is not a message, and a
+    value that changes whenever the item's text does."""
     for extent in extents:
         if isinstance(extent, Unchanged):
             yield from ((seq, None) for seq in range(extent.first, extent.last + 1))
@@ -125,7 +141,7 @@ def _edits(extent: Edited) -> tuple[tuple[object, ...], ...]:
 
 
 def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
-    """The messages that are in a window, or that a summary in it stands for."""
+    """Yield the ranges of the messages that a window contains or summarizes."""
     for extent in extents:
         if isinstance(extent, Edited):
             yield extent.seq, extent.seq
@@ -134,16 +150,16 @@ def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
 
 
 class Cause(NamedTuple):
-    """A state, with the version and the reason of the rewrite that led to it."""
+    """A message's state, with the context version and the reason of the change that led to it."""
 
     state: State
     version: int | None = None
     reason: str | None = None
     question_seq: int | None = None
-    """Of a recalled message: the question at which its block stands."""
+    """For a recalled message, the sequence number of the question for which it was recalled."""
 
     def fields(self) -> dict[str, Any]:
-        """The fields that have a value, by name."""
+        """Return the fields that are not None, by name."""
         return {name: value for name, value in self._asdict().items() if value is not None}
 
 
@@ -151,8 +167,12 @@ HERE = Cause("here")
 
 
 class Explanation:
-    """The states of messages 1 to `last_seq` in a window. `read` takes the rewrites up to the
-    version of the window, the newest first, until `is_complete`."""
+    """Determines for each message from 1 to `last_seq` whether a window contains it, and if not,
+    why.
+
+    Pass the window's rewrites to `read`, newest first, until `is_complete` is true. Then call `end`
+    for the result.
+    """
 
     def __init__(
         self,
@@ -161,14 +181,15 @@ class Explanation:
         branch: Sequence[Range] | None = None,
         hidden: Sequence[Range] = (),
     ) -> None:
-        """`branch` has the messages of the window's branch; by default all. Those of
-        `hidden` that a past window has are not called so."""
+        """Start from the window's `items`. `branch` contains the messages on the window's branch,
+        by default all. A message in `hidden` is reported as hidden only if the window does not
+        contain it, as a past window may."""
         self._unexplained: list[Range] = [(1, last_seq)] if last_seq else []
-        """The messages without a cause yet, ascending."""
+        """The ranges of the messages that have no cause yet, ascending."""
         self._found: list[tuple[int, int, Cause]] = []
         messages = message_items(items)
         self._edited = _edited_states(messages)
-        """The messages whose change is not found yet."""
+        """The state of each edited message for which the responsible rewrite is not known yet."""
         self._cuts = {(item.seq, item.cuts) for item in messages if item.cuts}
         self._listed = [entry for entry in list_entries(items) if entry.is_shown]
         self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
@@ -183,12 +204,12 @@ class Explanation:
 
     @property
     def is_complete(self) -> bool:
-        """Whether no earlier rewrite can add anything."""
+        """Whether every message is explained, so that no earlier rewrite needs to be read."""
         return not self._unexplained and not self._edited
 
     def leave_out(self, items: Sequence[Item]) -> None:
-        """Note the items of the stored window that this read left out or cut, to fit it to a
-        smaller budget or to a newer policy."""
+        """Record the messages that were dropped or truncated only for this read, to fit a smaller
+        budget or a newer policy. `items` are the items of the stored window."""
         covered = [(item.seq, item.to_seq) for item in items if type(item) is not MarkerItem]
         self._note(merged(covered), Cause("evicted", None, "read"))
         stored = {(item.seq, item.cuts) for item in message_items(items)}
@@ -196,7 +217,8 @@ class Explanation:
             self._found.append((seq, seq, Cause(self._edited.pop(seq), None, "read")))
 
     def read(self, version: int, why: Why) -> None:
-        """Note what the rewrite that led to `version` did."""
+        """Assign the causes that one rewrite recorded. `version` is the context's version after
+        that rewrite."""
         reason = why.compaction or why.command
         for seq in why.edited:
             if seq in self._edited:
@@ -206,9 +228,12 @@ class Explanation:
         self._note(why.replaced, Cause("replaced", version, why.command))
 
     def end(self, unknown_to: int = 0, erased: Iterable[int] = ()) -> list[tuple[int, int, Cause]]:
-        """All messages as (first seq, last seq, cause). For those up to `unknown_to` an earlier
-        rewrite would be needed, which is not stored. A past window, and one that a fork or a switch
-        has used again, lacks the `erased` ones without a rewrite that says so."""
+        """Finish the explanation, and return all messages as (first seq, last seq, cause).
+
+        Unexplained messages up to `unknown_to` become `unknown`, because the record of their
+        removal is not available. `erased` names the erased messages: a past window, or a window
+        that a fork or a branch switch has reused, lacks them without any record of a rewrite.
+        """
         self._note([(seq, seq) for seq in erased], Cause("replaced", None, "erasure"))
         self._note([(1, unknown_to)], Cause("unknown"))
         self._found += [(seq, seq, Cause(state)) for seq, state in self._edited.items()]
@@ -221,8 +246,9 @@ class Explanation:
         return result
 
     def additions(self, first: int, last: int) -> dict[str, Any]:
-        """Of these messages: their values in the window's list, and what compression has saved in
-        those that the window has. Each only if there is any."""
+        """Return further details about the messages `first` to `last`: the `identifiers` and
+        `notes` that the window keeps from them, and the `saved_tokens` of their compressed tool
+        results. Empty fields are omitted."""
         seqs = self._compressed_seqs
         compressed = seqs[bisect_left(seqs, first) : bisect_right(seqs, last)]
         listed = [each for each in self._listed if first <= each.seq <= last]
@@ -243,13 +269,14 @@ class Explanation:
             self._note([(item.seq, item.to_seq)], Cause("summarized", item.origin[0], "compact"))
 
     def _note(self, ranges: Iterable[Range], cause: Cause) -> None:
-        """Give the messages in `ranges` that have no cause yet this one."""
+        """Assign `cause` to the messages in `ranges` that have no cause yet."""
         for first, last in ranges:
             self._found += [(*taken, cause) for taken in self._take(first, last)]
 
     def _take(self, first: int, last: int) -> list[Range]:
-        """Remove the messages [first, last] from those without a cause. Returns what was removed.
-        Many summaries may cover the same long range, so the time must not depend on its length."""
+        """Remove the messages `first` to `last` from the unexplained ranges, and return the ranges
+        that were removed. Many summaries may cover the same long range, so the time must not depend
+        on the range's length."""
         rest = self._unexplained
         start = bisect_left(rest, first, key=itemgetter(1))
         end = bisect_right(rest, last, lo=start, key=itemgetter(0))
@@ -266,8 +293,8 @@ class Explanation:
 
 
 def _edited_states(items: Sequence[MessageItem]) -> dict[int, State]:
-    """The messages that are in the window, but not as the history has them. One message may be in
-    several positions, with different parts."""
+    """Return the state of each edited message in the window, by sequence number. One message may be
+    split over several items with different parts."""
     changed = {item.seq: item for item in items if _has_edited_parts(item)}
     shown: dict[int, set[int]] = {seq: set() for seq in changed}
     cleared = set()

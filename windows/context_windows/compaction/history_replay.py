@@ -1,12 +1,12 @@
-"""Makes the window of a history by appending its messages one by one, as a store would.
+"""Builds the window of a history by appending its messages one by one, as a store would.
 
     replay = Replay(plan)
     while replay.count < len(history):
         replay.append_next(history)
-    later = Replay(plan, replay.checkpoint())    # goes on when the history has grown
+    later = Replay(plan, replay.checkpoint())    # resumes when the history has grown
 
-Invariant: the window depends only on the plan and on the messages so far. So each process finds the
-same rewrites, and between two of them the window only grows at its end (W4).
+Invariant: the window depends only on the plan and on the messages so far. Every process therefore
+compacts at the same points, and between those points the window only grows at its end (W4).
 """
 
 from collections.abc import Sequence
@@ -32,27 +32,29 @@ from context_windows.window.window import Window
 
 
 class Checkpoint(NamedTuple):
-    """A replay after some messages. It never changes, so any number of replays can go on from
-    it."""
+    """An immutable snapshot of a `Replay`. Any number of replays can resume from it."""
 
     appended: int = 0
-    """The number of those messages."""
+    """The number of messages that were replayed."""
     items: tuple[Item, ...] = ()
     rewrites: tuple[Rewrite, ...] = ()
     removed: Why = UNCHANGED
-    """The messages that all rewrites together have skipped, evicted or replaced."""
+    """All messages that were skipped, evicted or replaced so far."""
     is_whole: bool = False
-    """Whether the window is exactly those messages."""
+    """Whether the window consists of exactly the replayed messages, without any edits."""
     closed: Window | None = None
-    """The window with its totals, unless a call or reasoning in it waits for a later message."""
+    """A copy of the window, which saves computing its totals again. None if the window contains a
+    tool call without a result, or reasoning that waits for its message."""
     tokens: int = 0
-    """Of all those messages, except the hidden ones."""
+    """The total tokens of all replayed messages, except hidden messages."""
     latest_ms: int = 0
-    """The latest time of those messages, in Unix milliseconds; 0 if none has a time."""
+    """The latest timestamp among the replayed messages, in Unix milliseconds. 0 if no message has a
+    timestamp."""
 
 
 class Replay:
-    """The `window` of the first `count` messages of a history."""
+    """Builds a window by appending and compacting message by message. `window` is the result for
+    the first `count` messages of the history."""
 
     def __init__(self, plan: Plan, start: Checkpoint | None = None) -> None:
         start = start or Checkpoint()
@@ -62,19 +64,22 @@ class Replay:
             self.window.replace_items(items)
         self._plan = plan
         self._extents = to_extents(items)
-        """Of the window after the last append."""
+        """The window's compact stored form after the last append, to detect what a rewrite
+        changes."""
 
     def checkpoint(self) -> Checkpoint:
-        """The present state."""
+        """Return a snapshot from which another replay can resume."""
         window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
         closed = None if window.open_calls or window.pending_reasoning else _copied(window)
         state = tuple(window.items), window.rewrites, self._removed
         return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
 
     def append_next(self, history: Sequence[Item]) -> bool:
-        """Append the next message of the history, and compact the window if that is due. Returns
-        whether the window has changed before its end. Earlier messages are read only for a result
-        whose call has left the window."""
+        """Append the next message of the history, and compact the window if that is due.
+
+        Returns whether the window has changed before its end. Earlier messages of `history` are
+        read only to restore the evicted call of a late tool result.
+        """
         window, item = self.window, history[self.count]
         count_before = window.count
         has_returned = not item.is_plain and self._return_calls(history)
@@ -91,7 +96,8 @@ class Replay:
         return is_rewritten
 
     def note_rewrite(self, last_seq: int, outcome: Outcome = NOTHING) -> None:
-        """Record that the window has changed before its end, after message `last_seq`."""
+        """Record that the window has changed before its end. `last_seq` is the sequence number of
+        the newest message, and `outcome` describes the compaction if there was one."""
         window, before, removed = self.window, self._extents, self._removed
         self._extents = to_extents(window.items)
         if (first_seq := first_change(before, self._extents)) is not None:
@@ -107,7 +113,8 @@ class Replay:
         )
 
     def _return_calls(self, history: Sequence[Item]) -> bool:
-        """Bring back the calls whose results the next message has. Returns whether any came."""
+        """Restore the evicted tool calls that the next message answers. Returns whether any call
+        was restored."""
         before = items = self.window.items
         for call_id in missing_calls(self.window, [history[self.count]])[:CALLS_MAX]:
             if not any(call_id in item.call_ids() for item in items):
@@ -128,6 +135,7 @@ class Replay:
 
 
 def _copied(closed: Window) -> Window:
-    """A copy that can grow by itself."""
+    """Return a copy of the window that can be appended to without affecting the original. The
+    window must have no unanswered tool calls and no pending reasoning."""
     roles = set(closed.reasoning_roles)
     return replace(closed.copy(), open_calls={}, pending_reasoning={}, reasoning_roles=roles)

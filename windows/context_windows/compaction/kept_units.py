@@ -1,10 +1,12 @@
-"""Adds to the floor what a model cannot read again: its present task, its plan, and loaded skills.
+"""Protects from eviction what a model cannot read again: its current task, its plan and loaded
+skills.
 
-No rule can tell a new task from "Go on." in every language. So the newest request stays, and so
-does each earlier one that is longer than all later ones together. Short requests need no place
-here, because the list quotes them (`list_builder`). docs/design/windows.md has the reasons.
+No rule can tell a new task from "Go on." in every language. So the user's newest request is kept,
+and so is each earlier request that is longer than all later requests together. Short requests need
+no protection, because `list_builder` quotes them. docs/design/windows.md gives the reasons.
 
-Shares are those of the room, and of the window's limits on items and bytes.
+A *share* of the window is the largest of three fractions: of the tokens that are available for
+messages, of the maximum number of items, and of the maximum size in bytes.
 """
 
 import re
@@ -18,31 +20,38 @@ from context_windows.window.items import Item, window_bytes
 from context_windows.window.units import Analysis, Unit, find_provider_summary
 
 TASK_SHARE = 0.4
-"""Earlier requests with their answers, and plans, stay up to this share after the deepest cuts."""
+"""Maximum share of the window for protected user requests, their answers and plans. Messages are
+measured as if they were truncated as far as possible."""
 PLANS_SHARE = 0.15
-"""The part of `TASK_SHARE` that plans may take."""
+"""Maximum share of the window for protected plans and to-do lists. It counts toward
+`TASK_SHARE`."""
 TOOLS_SHARE = 0.5
-"""The calls of `exclude_tools` stay up to this share."""
+"""Maximum share of the window for the protected calls and results of the tools in
+`exclude_tools`."""
 
 SHORT_REQUEST_CHARS = 200
-"""An earlier request up to this length is quoted rather than kept."""
+"""An earlier user request of at most this many characters is not protected from eviction, because
+it can be quoted instead."""
 
 _COMMAND = re.compile(rb"```|Action:|</\w")
-"""In the answer of an agent that has no tool calls."""
+"""Matches a command in the answer of an agent that writes its commands as text, not as tool
+calls."""
 
 _PLAN_TOOL = re.compile(
     r"todo_?write|(?:write|update|set|manage)_?(?:todo|plan)|exit_?plan|task_?(?:list|tracker)"
     r"|^(?:todo_?list|todos?|plan|planning)$",
     re.ASCII | re.IGNORECASE,
 )
-"""The tools that write or show a whole plan or to-do list, so that only the newest call matters."""
+"""Matches the names of tools that write or show a whole plan or to-do list. Only the newest call of
+such a tool matters."""
 _ITEM_TOOL = re.compile(r"task_?create|(?:add|create)_?todo", re.ASCII | re.IGNORECASE)
-"""The tools that add one item to such a list."""
+"""Matches the names of tools that add one item to a plan or to-do list."""
 
 
 @dataclass(slots=True)
 class KeptUnits:
-    """Extends the floor of `analysis`. `room` is in tokens, and above 0."""
+    """Protects important messages from eviction, by marking them in `analysis`. `room` is the
+    number of tokens available for messages, and must be positive."""
 
     items: Sequence[Item]
     analysis: Analysis
@@ -52,7 +61,8 @@ class KeptUnits:
     _task_share: float = 0.0
 
     def keep_results(self, tools: Container[str]) -> None:
-        """Keep the calls of these tools with their results, the newest of each tool first."""
+        """Protect the calls and results of these tools from eviction and truncation, up to
+        `TOOLS_SHARE` of the window. The newest call of each tool has priority."""
         counts: Counter[str] = Counter()
         found = []
         for unit, calls in self._calls():
@@ -67,21 +77,23 @@ class KeptUnits:
                 self.analysis.whole_calls.update(names)
 
     def keep_opening(self) -> None:
-        """Keep the standing context of an app."""
+        """Protect the first messages if an app has put standing context there, such as rules or
+        files."""
         if opening := find_opening(self.items):
             units = [self.analysis.unit_of[self.items.index(item)] for item in opening]
             self._keep([*dict.fromkeys(units)], TASK_SHARE)
 
     def keep_first_answers(self, turns: Sequence[Turn]) -> None:
-        """Keep the answers to the first requests that stay. Without its answer, an old request
-        would look like a part of the next one."""
+        """Protect the answers to the earlier user requests that are already protected. Without its
+        answer, an old request would look like a part of the next request."""
         for turn in turns[:-1]:
             if turn.steps and turn.request in self.analysis.first:
                 self._keep(turn.steps[-1][:1], TASK_SHARE)
 
     def keep_task(self, turns: Sequence[Turn]) -> None:
-        """Keep the requests that may be the present task, each earlier one with its last step."""
-        # A provider's summary stands for all that is before it.
+        """Protect the user requests that may state the current task. An earlier request is
+        protected together with the model's last response to it."""
+        # A provider's summary replaces everything before it.
         start, _ = find_provider_summary(self.items) or (0, 0)
         requests = [turn for turn in turns if turn.request and turn.request.positions[0] >= start]
         later: set[str] = set()
@@ -97,7 +109,8 @@ class KeptUnits:
             self._keep([first, *self._last_step(requests[0])], TASK_SHARE)
 
     def keep_plans(self) -> None:
-        """Keep the newest call of each tool for plans, and then the newest single items."""
+        """Protect the newest call of each planning or to-do tool, and then the newest calls that
+        add single to-do items."""
         share_max = min(TASK_SHARE, self._task_share + PLANS_SHARE)
         seen: set[str] = set()
         plans, single_items = [], []
@@ -109,14 +122,14 @@ class KeptUnits:
                 elif _ITEM_TOOL.search(name):
                     single_items.append((unit, call_id))
         for unit, call_id in (*plans, *single_items):
-            # The newest step is in the floor anyway, and must be cut if it is too large.
+            # The newest step is never evicted anyway, and must stay truncatable if it is too large.
             fits = not unit.floor or self._least_share(unit, [call_id]) <= PLANS_SHARE
             if fits and self._keep([unit], share_max, [call_id]):
                 self.analysis.whole_calls.add(call_id)
 
     def _has_bare_outputs(self, turns: Sequence[Turn]) -> bool:
-        """Some agents get the outputs of their commands as user messages without any mark. Then all
-        outputs look like requests, and the first one is the task."""
+        """Whether the agent seems to receive the output of its commands as unmarked user messages.
+        All outputs then look like user requests, and the first request is the real task."""
         steps = [step for turn in turns for step in turn.steps]
         if any(len(step) > 1 or len(step[0].positions) > 1 for step in steps):
             return False
@@ -128,7 +141,8 @@ class KeptUnits:
         return turn.steps[-1] if turn.steps else []
 
     def _calls(self) -> Iterator[tuple[Unit, dict[str, str]]]:
-        """The units with calls, the newest first, each with the names of its tools by call id."""
+        """Yield each unit that contains tool calls, newest first, with its tool names by call
+        id."""
         for unit in reversed(self.analysis.units):
             linked = [item for at in unit.positions if not (item := self.items[at]).is_plain]
             parts = [info for item in linked for _, info in item.active_parts()]
@@ -136,7 +150,8 @@ class KeptUnits:
                 yield unit, calls
 
     def _keep(self, units: list[Unit], share_max: float, whole_calls: Container[str] = ()) -> bool:
-        """Keep all of these units, or none if all that is kept would then be above `share_max`."""
+        """Protect all of these units, or none if the protected units would then exceed `share_max`
+        of the window. Returns whether the units were protected."""
         new = [self._least_share(each, whole_calls) for each in units if not each.floor]
         if new and self._task_share + sum(new) > share_max:
             return False
@@ -146,7 +161,8 @@ class KeptUnits:
         return True
 
     def _least_share(self, unit: Unit, whole_calls: Container[str] = ()) -> float:
-        """The share of the window that a unit takes after the deepest cuts."""
+        """Return the share of the window that a unit takes when it is truncated as far as possible.
+        The results of the tool calls `whole_calls` are not truncated."""
         tokens = shorten(self.items, unit.positions, 0, whole_calls).tokens
         size = window_bytes([self.items[position] for position in unit.positions])
         return max(tokens / self.room, len(unit.positions) / self.items_max, size / self.bytes_max)

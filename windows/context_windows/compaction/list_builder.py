@@ -1,8 +1,9 @@
-"""Chooses the identifiers and notes that a window keeps of what has left it, and places their list.
+"""Builds the list: one message with the identifiers, sentences and quotes from removed messages.
 
-Invariants: a window has at most one list after a compaction; the list stands before a message, and
-outside all units; each entry is from one message, so that an erasure finds it. The work is bounded
-for a window of any size. docs/design/windows.md has the reasons.
+Invariants: after a compaction, a window contains at most one list. The list is never the last item,
+and never separates a tool call from its result. Each entry comes from one message, so that erasing
+the message can remove the entry. The work is bounded for a window of any size.
+docs/design/windows.md gives the reasons.
 """
 
 import re
@@ -49,66 +50,86 @@ from context_windows.window.synthetic_items import ListItem, RecalledItem, list_
 from context_windows.window.units import Analysis
 
 VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 1_000
-"""Identifiers take at most this share of the room, and this many tokens."""
+"""The limits for listed identifiers: a share of the tokens available for messages, and an absolute
+number of tokens."""
 NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
-"""The same for a list with notes. Each record of the context has the list."""
+"""The limits for a list that includes notes: a share of the tokens available for messages, and an
+absolute number of tokens. The absolute limit matters because the list is stored with every record
+of the context."""
 
 QUOTES_SHARE = 0.15
-"""Quotes of the user's messages take at most this share of the room."""
+"""Maximum share of the tokens available for messages that quotes of removed user messages may
+take."""
 NEWEST_QUOTES = 3
-"""So many of the newest messages are quoted first. One of them may be the present task."""
+"""The number of newest removed user messages that are quoted before any others, because they may
+state the current task."""
 DENIAL_DIVISOR = 4
-"""A message that forbids or retracts something is chosen as if it were so much shorter."""
+"""Short user messages are preferred as quotes. The length of a message that forbids or retracts
+something is divided by this number, so that it is more likely to be kept."""
 
 HIDDEN_MAX = 48
-"""Maximum number of entries that are kept without being shown."""
+"""Maximum number of identifiers that the list remembers without showing them to the model."""
 
 CANDIDATES_MAX = 600
+"""Maximum number of identifiers that are considered for the list."""
 SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
-"""Size of the messages that one compaction searches: users' texts and calls first, then results,
-each from the newest on."""
+"""Maximum total size of the removed messages that one compaction searches. For identifiers, text
+and tool calls are searched before tool results, each newest first."""
 LARGE_PARTS_MAX = 4
-"""Number of parts that are searched in a message that is larger than that."""
+"""Maximum number of parts that are searched in a message larger than `SEARCHED_BYTES_MAX`."""
 NEW_NOTES_MAX = 2_000
-"""Number of sentences at which one compaction searches no more parts."""
+"""A compaction stops searching for notes once it has found this many sentences."""
 RARE_MAX, COMPARED_NOTES_MAX = 4, 64
-"""A word is rare if at most so many notes have it. Of a common one only the newest count."""
+"""Limits for matching a retraction with earlier notes. A word is rare if at most `RARE_MAX` notes
+contain it. For a common word, only the newest `COMPARED_NOTES_MAX` notes are compared."""
 COMPARED_BYTES_MAX = 65_536
-"""Size of the newest items whose values need not be shown."""
+"""How many bytes of the newest messages are checked for an identifier before it is listed. An
+identifier that the model can still read there is not shown."""
 
 CHOSEN_FACTOR = 6
-"""A value that a person or a model wrote weighs this much more than one that a tool returned."""
+"""How many times more an identifier weighs if a person or a model wrote it, compared with an
+identifier that a tool returned."""
 COUNTED_KINDS = ("name", "path")
-"""These weigh by their uses. An id that many results repeat is not more likely to be needed."""
+"""The kinds of identifiers whose weight grows with each use. Ids are excluded, because an id that
+many tool results repeat is not more likely to be needed."""
 CROWD_SIZE = 6
-"""More values with one key in one part share their weight, as in the results of a search."""
+"""If one message part contains more than this many values with the same key, as search results do,
+their weights are reduced in proportion."""
 WEIGHT_UNIT = 64
 KEPT_PERCENT = 80
-"""What an entry keeps of its weight at each compaction."""
+"""The percentage of its weight that a listed identifier keeps at each compaction, so that old
+identifiers fade."""
 
 _WORD_BYTE = re.compile(rb"\w")
 
 
 class ListRoom(NamedTuple):
-    """The tokens that a list may take: with its identifiers alone, and with its notes too. 0 leaves
-    that kind out."""
+    """The token limits for the list of identifiers and notes. A limit of 0 omits that kind of
+    entry."""
 
     values: int
+    """Maximum tokens of the list with only its identifiers."""
     notes: int
+    """Maximum tokens of the whole list, including its notes or quotes."""
     quotes: int = 0
-    """If not 0, the notes are whole messages of the user, which take at most so much."""
+    """Maximum tokens for quotes of whole user messages. If this is not 0, the list contains such
+    quotes instead of single sentences."""
 
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
-    """All other items."""
+    """Return all items except the list of identifiers and notes."""
     return [item for item in items if type(item) is not ListItem]
 
 
 def with_list(
     before: Sequence[Item], after: Sequence[Item], room: ListRoom, analysis: Analysis
 ) -> list[Item]:
-    """`after` with a list. It has the entries of the list in `before`, and those of the messages
-    there that have left or lost something since. `analysis` is that of `after`."""
+    """Return the compacted items `after` with a list of identifiers and notes inserted.
+
+    The entries come from the old list in `before`, and from the messages that the compaction
+    removed or edited. `analysis` must describe `after`. No list is inserted if there is nothing to
+    show.
+    """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
     lost = [item for item in before if type(item) is MessageItem and item not in staying]
@@ -164,8 +185,11 @@ def _with_list_item(items: Sequence[Item], analysis: Analysis, listed: ListItem)
 def _position(
     items: Sequence[Item], analysis: Analysis, entries: Sequence[ListEntry]
 ) -> int | None:
-    """After the system messages and the first messages, which thus stay in a prompt cache, but
-    before a kept request that is newer than all quotes. None if nothing follows those messages."""
+    """Return the position at which to insert the list, or None if the list would be the last item.
+
+    The list follows the system messages and the protected first messages, so that these stay in the
+    prompt cache. It precedes a protected user request that is newer than all quotes.
+    """
     quoted = max([entry.seq for entry in entries if entry.key == QUOTE], default=None)
     for position, item in enumerate(items):
         if type(item) is RecalledItem or not item.is_plain:
@@ -177,12 +201,13 @@ def _position(
 
 
 def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
-    """An entry for each text that the user has written in these messages."""
+    """Yield a quote for each text in these messages that the user has certainly written."""
     for item, part, typed, is_certain in typed_texts(removed):
         if is_certain and SIGN not in typed:
             text = typed.replace(QUOTES_END, f"({QUOTES_END[1:-1]})")
             cost = token_bound(text)
-            # Otherwise the part's cost is a client's, or was set to 0 by a provider's summary.
+            # Trust only the server's count. A client's count may be too low, and a provider's
+            # summary sets earlier counts to 0.
             if item.parts[part].tokens and (item.counts or _is_counted_by_server(item)):
                 cost = min(cost, item.parts[part].tokens)
             weight = cost // DENIAL_DIVISOR if may_retract(text[:1_000]) else cost
@@ -192,14 +217,15 @@ def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
 
 
 def _is_counted_by_server(item: MessageItem) -> bool:
-    """Whether the server has counted a message. A client's count has no overhead."""
+    """Whether the server counted the message's tokens. A count that a client supplied is recognized
+    by its lack of a message overhead."""
     parts = sum([item.part_tokens(part) for part, _ in item.active_parts()])
     return item.tokens >= parts + MESSAGE_OVERHEAD_TOKENS
 
 
 def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry, ...]:
-    """The newest few and then the shortest, as far as they fit, in the order of their messages. Of
-    equal texts the newest counts. A quote's `weight` is its length, so a lower one is better."""
+    """Choose the quotes that fit: the newest few first, and then the shortest. Returns them in the
+    order of their messages. If several quotes have the same text, only the newest is considered."""
     in_order = sorted(quotes, key=attrgetter("seq"))
     newest_first = [*{entry.value: entry for entry in in_order}.values()]
     newest_first.sort(key=lambda entry: -entry.seq)
@@ -218,7 +244,8 @@ def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry
 
 
 def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListEntry]:
-    """One entry for each value, the heaviest first."""
+    """Return one entry for each distinct identifier in the `old` entries and the `lost` messages,
+    with the highest weight first."""
     weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
     entries = {entry.value: entry for entry in old}
     fresh: Counter[str] = Counter()
@@ -234,15 +261,16 @@ def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListE
                 fresh[found.value] = max(fresh[found.value], weight)
                 known = entries.get(found.value)
                 if known is None or (found.is_named and weight >= known.weight):
-                    # A name from JSON says more than the kind that a text gives.
+                    # A JSON field name is more informative than a kind such as `id`.
                     costs = found_costs(found, at, counted)
                     key_weight = weight if found.is_named else 0
                     entries[found.value] = ListEntry(
                         item.seq, found.key, found.value, *costs, key_weight
                     )
-    weights |= fresh  # the higher of each
+    weights |= fresh  # Keeps the higher weight of each value.
     for value in mentioned & entries.keys():
-        # What a model only wrote may be invented. But it shows which known values matter.
+        # A value that appears only in a model's text may be invented, so it is not listed. But a
+        # mention shows which of the known values matter.
         weights[value] = max(weights[value], WEIGHT_UNIT * CHOSEN_FACTOR * 4)
     ranked = sorted(entries.values(), key=lambda each: (-weights[each.value], -each.seq))
     return [replace(each, weight=weights[each.value]) for each in ranked[:CANDIDATES_MAX]]
@@ -265,7 +293,8 @@ def _mentioned_values(part: Mapping[str, Any], role: str) -> list[str]:
 def _searched(
     lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]
 ) -> list[MessageItem]:
-    """The messages to search, the most important first."""
+    """Choose the messages to search, up to `SEARCHED_BYTES_MAX`. Newer messages come first, and the
+    messages for which `comes_later` is true come last."""
     chosen: dict[int, MessageItem] = {}
     free_bytes = SEARCHED_BYTES_MAX
     for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
@@ -281,7 +310,8 @@ def _parts(item: MessageItem) -> list[dict[str, Any]]:
 
 
 def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list[ListEntry]:
-    """An entry for each sentence of these messages that is no note yet, in order."""
+    """Return a note for each sentence of the `removed` messages that is not a note yet, in
+    order."""
     earlier: Counter[bytes] = Counter()
     for _, message_notes in groupby(old, lambda entry: entry.seq):
         earlier.update(words_in([entry.value for entry in message_notes]))
@@ -298,8 +328,12 @@ def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list
 
 
 def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[ListEntry]:
-    """A user's denial has few new words, but must stay as long as what it denies. So it weighs more
-    than the earlier notes that have a third of its words, among them a rare one."""
+    """Raise the weight of each `new` note in which the user retracts an earlier note, and return
+    `new`.
+
+    A retraction has few new words, and so a low weight. But it must be kept as long as the note
+    that it retracts, so it is made to outweigh that note.
+    """
     denials = [at for at, each in enumerate(new) if each.key == "user" and may_retract(each.value)]
     if not denials:
         return new
@@ -342,7 +376,8 @@ def _denied_notes(
 
 
 def _sentences(removed: Sequence[MessageItem]) -> dict[MessageItem, dict[str, int]]:
-    """The sentences of each message with their costs; 0 where the leader has not counted them."""
+    """Return the sentences of each message with their token counts. A count is 0 if no valid count
+    was stored with the message."""
     found: dict[MessageItem, dict[str, int]] = {}
     remaining, messages = NEW_NOTES_MAX, [item for item in removed if item.role in ROLES]
     for item in _searched(messages, lambda item: item.role != "user" or item.is_results_alone()):
@@ -357,8 +392,9 @@ def _sentences(removed: Sequence[MessageItem]) -> dict[MessageItem, dict[str, in
 
 
 def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
-    """The most that a sentence costs: its bytes, or its message if that costs what the server has
-    counted for the whole of it."""
+    """Return an upper bound for the tokens of a sentence without a stored count. The bound is the
+    sentence's size in bytes, or the tokens of its message if that is lower and the server counted
+    the whole message."""
     size = token_bound(sentence) + 2
     counted = sum(item.counts or [part.tokens for part in item.parts])
     if item.tokens < counted + MESSAGE_OVERHEAD_TOKENS:
@@ -367,8 +403,8 @@ def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
 
 
 def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
-    """The notes that weigh most and fit, in the order of their messages. Of equal ones the newer
-    stay."""
+    """Choose the notes with the highest weights that fit into `tokens_max`, preferring newer notes
+    in a tie. Returns them in the order of their messages."""
     kept, lines = [], set()
     for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
         note = notes[at]
@@ -394,9 +430,10 @@ def _chosen(
     quotes: Sequence[ListEntry],
     tokens_max: int,
 ) -> tuple[ListEntry, ...]:
-    """The entries to keep, in the order of their messages. Values that the window or the quotes
-    have are not shown."""
-    # The last question may be shorter in the next call, which must find the same list.
+    """Choose the identifiers to keep, and return them in the order of their messages. An identifier
+    is kept hidden if it does not fit, or if the window or a quote already contains it."""
+    # Ignore the last question. An app may shorten it in the next call, which must produce the same
+    # list.
     window = window[:-1] if window and window[-1].is_question() else window
     text = b"\n".join([_newest_text(window), *[quote.value.encode() for quote in quotes]])
     free_tokens = tokens_max - HEADING_TOKENS
@@ -415,7 +452,8 @@ def _chosen(
 
 
 def _newest_text(items: Sequence[Item]) -> bytes:
-    """The JSON of the parts of the newest items. Metadata, which no model gets, is left out."""
+    """Return the JSON of the newest items' parts, up to `COMPARED_BYTES_MAX`. Metadata is omitted,
+    because no model reads it."""
     texts, free_bytes = [], COMPARED_BYTES_MAX
     for item in reversed(items):
         if len(item.body) <= free_bytes:
@@ -426,7 +464,8 @@ def _newest_text(items: Sequence[Item]) -> bytes:
 
 
 def _has_word(text: bytes, word: bytes) -> bool:
-    """Whether one of the first occurrences of `word` is no part of a longer word."""
+    """Whether `text` contains `word` as a whole word. Only the first eight occurrences are
+    checked."""
     for start in islice(_occurrences(text, word), 8):
         around = text[max(0, start - 1) : start] + text[start + len(word) : start + len(word) + 1]
         if not _WORD_BYTE.search(around):

@@ -1,4 +1,4 @@
-"""The options that the config of every strategy takes."""
+"""The options that the config of every strategy accepts."""
 
 import msgspec
 
@@ -10,12 +10,12 @@ COUNT_MAX = 1_000_000_000
 
 
 class SkipPartsOption(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Leaves parts out of old messages."""
+    """The option `skip_parts`, which removes parts of certain types from old messages."""
 
     kinds: list[str]
-    """Prefixes of the part types to leave out."""
+    """The types of the parts to remove, or prefixes of those types."""
     keep_last: int = 0
-    """Number of newest messages that stay whole."""
+    """The number of newest messages from which no parts are removed."""
 
     def check(self, field: str) -> None:
         if not self.kinds:
@@ -27,24 +27,24 @@ class SkipPartsOption(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClearMediaOption(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Replaces old media with a note."""
+    """The option `clear_media`, which replaces old images and other media with a short note."""
 
     keep_last: int = 3
-    """Number of newest parts with media that stay."""
+    """The number of newest message parts with media that keep their media."""
 
     def check(self, field: str) -> None:
         check_range(self.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
 
 
 class ClearToolResultsOption(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Replaces old results of tools with a placeholder."""
+    """The option `clear_tool_results`, which replaces old tool results with a placeholder."""
 
     keep_last: int = 3
-    """Number of newest results that stay."""
+    """The number of newest tool results that are not cleared."""
     exclude_tools: list[str] = []
-    """The tools whose results stay."""
+    """The names of the tools whose results are never cleared."""
     clear_at_least: int = 0
-    """Nothing is cleared if that gains fewer tokens."""
+    """The minimum number of tokens that clearing must save. Otherwise nothing is cleared."""
 
     def check(self, field: str) -> None:
         check_range(self.keep_last, 0, COUNT_MAX, f"{field}.keep_last")
@@ -53,23 +53,27 @@ class ClearToolResultsOption(msgspec.Struct, frozen=True, forbid_unknown_fields=
 
 
 class StrategyConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The settings that all strategies have. An option that is true has its defaults."""
+    """The settings that all strategies accept. Setting `clear_media` or `clear_tool_results` to
+    true enables that option with its defaults."""
 
     keep_first: int = 0
-    """Number of first messages that stay, without system messages; [0, 100]."""
+    """The number of messages at the start of the conversation that are never evicted, from 0 to
+    100. System messages are not counted."""
     keep_question: bool = False
-    """Whether the last user message is a question, which is cut only after the first messages."""
+    """Whether to truncate the messages of `keep_first` before the last user message. By default the
+    last user message is truncated first, because it may be the output of a command."""
     identifiers: bool = False
-    """Whether the window keeps a list of the identifiers in what has left it."""
+    """Whether the window keeps a list of the identifiers, such as ids and paths, from removed
+    messages."""
     compress: Compression | None = None
-    """How the results of tools are compressed in the window."""
+    """How the JSON in tool results is compressed in the window, or None for no compression."""
     skip_parts: SkipPartsOption | None = None
     clear_media: bool | ClearMediaOption = False
     clear_tool_results: bool | ClearToolResultsOption = False
 
 
 def check_range(value: float | None, low: float, high: float, field: str) -> None:
-    """Raises `InvalidPolicyError` for a value of this field that is set and not in [low, high]."""
+    """Raise `InvalidPolicyError` for `field` unless the value is None or in [low, high]."""
     if value is not None and not low <= value <= high:
         raise InvalidPolicyError(
             f"{field} must be from {low:,} to {high:,}, not {value}.", field=field
@@ -77,7 +81,8 @@ def check_range(value: float | None, low: float, high: float, field: str) -> Non
 
 
 def check_names(values: list[str], field: str) -> None:
-    """Raises `InvalidPolicyError` for too many names, or for one that is empty or too long."""
+    """Raise `InvalidPolicyError`, naming `field`, if there are more than 256 names, or if a name is
+    empty or longer than 256 characters."""
     if len(values) > 256 or any(not value or len(value) > 256 for value in values):
         raise InvalidPolicyError(
             f"{field} takes up to 256 non-empty names of at most 256 characters.", field=field

@@ -1,9 +1,12 @@
-"""Decides when a window is compacted, and shrinks it to its target: blocks of recalled messages
-leave first, then come cuts in a floor that is too large, the edits of the strategy, and `eviction`.
+"""Decides when a window must be compacted, and shrinks it to its target size.
 
-docs/using/windows.md explains trigger, target, pinned prefix and floor. Invariants: the floor never
-leaves (W2, W3), and a window fits its budget if that is possible (W1). If no compaction is due, the
-check costs a few comparisons for a window of any size.
+A compaction first removes blocks of recalled messages. It then truncates the floor (the messages
+that are never evicted) if the floor is too large, applies the strategy's edits, and finally evicts
+old messages.
+
+The package's docstring and docs/using/windows.md explain the terms. Invariants: the floor is never
+evicted (W2, W3), and a window fits its budget whenever that is possible (W1). If no compaction is
+due, the check costs a few comparisons for a window of any size.
 """
 
 from collections.abc import Iterable, Sequence
@@ -44,8 +47,12 @@ from context_windows.window.window import Window
 
 
 class Edit(Protocol):
-    """One step of a strategy, which makes items smaller. Returns the new items, or None if there is
-    nothing to change. `tokens` is the size of the body at which the compaction may end."""
+    """A function that shrinks a window's items before eviction, for example by clearing tool
+    results.
+
+    It returns the new items, or None if there is nothing to change. `tokens` is the size that the
+    compaction aims for, not counting system and pinned messages.
+    """
 
     def __call__(
         self, items: Sequence[Item], analysis: Analysis, tokens: int
@@ -53,93 +60,116 @@ class Edit(Protocol):
 
 
 RESERVE_DIVISOR = 4
-"""A floor near or above the target does not evict everything: a quarter of the target remains for
-earlier messages, as far as the trigger allows."""
+"""The target size divided by this number is reserved for earlier messages, as far as the trigger
+allows. Without the reserve, large protected messages would cause everything else to be evicted."""
 
 KEPT_ANSWERS_SHARE = 0.1
-"""The share of the room that kept answers may take in addition to their deepest cuts."""
+"""The share of the available tokens that protected answers may take beyond their shortest truncated
+size."""
 
 PAUSE_TRIGGER, PAUSE_TARGET = 0.84, 0.7
-"""After a pause, a window above the first share of its target is compacted to the second."""
+"""Once the prompt cache has expired, a window is compacted if it exceeds `PAUSE_TRIGGER` times its
+normal target size. It is then shrunk to `PAUSE_TARGET` times that size."""
 
 EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
-"""See `_expects_temporary_text`. Both are shares of the room."""
+"""Thresholds for compacting a chat early (see `_expects_temporary_text`). The earlier messages must
+exceed `EARLY_TRIGGER` of the trigger size, and the new question must exceed `LONG_QUESTION_SHARE`
+of the tokens available for messages."""
 
 STEP_TARGET = 0.9
-"""See `_even_goal`: a share of the target."""
+"""The share of the target size to which the strategy `auto` shrinks a chat that has just reached
+its trigger. This sets the fixed amount that each compaction removes (see `_even_goal`)."""
 
 
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
-"""A compaction keeps an unread block up to the first share of the room that the floor leaves, and
-a profile up to the second share of the rest."""
+"""A compaction keeps an unread block of recalled messages if it takes at most `KEPT_BLOCK_SHARE` of
+the tokens that the protected messages leave free. It keeps the user's profile if that takes at most
+`KEPT_PROFILE_SHARE` of the rest."""
 
 WINDOW_BYTES_MAX = 16 << 20
-"""Maximum size of a window's bodies. It includes a share of their files
-(`FILE_WEIGHT_DIVISOR`). Above it the oldest files leave, and then eviction acts, as with `limit`.
-Tokens do not bound the size: an image costs few tokens, and a client's `token_count` may be 0."""
+"""Maximum size of a window's JSON, including a share of its files (`FILE_WEIGHT_DIVISOR`).
+
+Above this size, the oldest files are removed, and then old messages are evicted. The token budget
+does not bound the size: an image costs few tokens, and a client's `token_count` may be 0.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Strategy:
-    """How a policy shrinks a window that is above its trigger: `edits` in order until the target is
-    met, then eviction."""
+    """The parsed rules by which a policy shrinks a window. The `edits` run in order until the
+    window is small enough, and old messages are evicted if it is still too large."""
 
     edits: tuple[Edit, ...] = ()
     limit: int | None = None
-    """Maximum number of messages, a trigger of its own."""
+    """Maximum number of messages, or None. Exceeding it triggers a compaction even if the tokens
+    fit."""
     manual: bool = False
-    """The client compacts; the store evicts only above the budget."""
+    """Whether compaction is left to the client or a compactor. The store then evicts messages only
+    when the window exceeds its budget or another hard limit."""
     compactor: Compactor | None = None
-    """The compactor that does it instead of the client. `manual` is true then too."""
+    """The settings of the model or webhook that writes summaries, or None. If a compactor is set,
+    `manual` is true."""
     keep_first: int = 0
-    """The number of first messages that belong to the floor; see `analyse`."""
+    """The number of messages at the start of the conversation that are never evicted, not counting
+    system messages."""
     keeps_question: bool = False
-    """Whether the last user message is never taken for the output of a command."""
+    """Whether the last user message is always treated as a question, never as the output of a
+    command. A question is truncated only after the messages of `keep_first`."""
     is_auto: bool = False
-    """Whether the opening, the task and the plan belong to the floor (`kept_units`), steps leave
-    whole, and the list quotes the user's messages that have left."""
+    """Whether the rules of the strategy `auto` apply. It protects an app's opening messages, the
+    task and the plan (`kept_units`), evicts agent steps without truncating them, and quotes the
+    evicted user messages."""
     cache_lifetime_ms: int = 0
-    """After such a pause between two messages, a window is compacted early. 0 turns that off."""
+    """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
+    window is compacted early. 0 disables early compaction after pauses."""
     kept_tools: frozenset[str] = frozenset()
-    """The tools whose calls and results belong to the floor."""
+    """The names of the tools whose calls and results are protected from eviction."""
     identifiers: bool = False
-    """Whether a compaction lists the identifiers of what it removes."""
+    """Whether the window keeps a list of the identifiers from removed messages."""
     notes: bool = False
-    """Whether it lists the best sentences of what it removes."""
+    """Whether the window keeps the most informative sentences of removed messages."""
     compress: Compression | None = None
-    """How the leader compresses the results of tools before it proposes them."""
+    """How tool results are compressed when they are appended, or None for no compression."""
     checksum: int = field(default=0, compare=False)
-    """Of the settings that decide what it removes; see the node's `Limits`."""
+    """A checksum of the settings that decide what is removed. The node's `Limits` uses it to detect
+    that a window was built under other settings."""
 
     @property
     def has_list(self) -> bool:
+        """Whether the window keeps a list of identifiers, sentences or quotes from removed
+        messages."""
         return self.identifiers or self.notes or self.is_auto
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The limits of a window. 0 < `target_ratio` < `trigger_ratio` <= 1."""
+    """The limits of a window, and the strategy that enforces them. The ratios must satisfy 0 <
+    `target_ratio` < `trigger_ratio` <= 1."""
 
     budget: int
-    """In tokens."""
+    """Maximum number of tokens for the window's items."""
     trigger_ratio: float
     target_ratio: float
     strategy: Strategy
     items_max: int
     bytes_max: int = WINDOW_BYTES_MAX
     list_tokens: int = 0
-    """During a compaction, the size of the list that has been taken out of the window."""
+    """The tokens of the list of identifiers and notes while a compaction has taken that list out of
+    the window. 0 at all other times."""
 
     def room(self, window: Window) -> int:
-        """The part of the budget that the pinned prefix leaves, in tokens."""
+        """Return the tokens available for ordinary messages: the budget minus the pinned prefix
+        (system and pinned messages)."""
         return max(0, self.budget - window.prefix_tokens)
 
     def target(self, window: Window) -> int:
-        """The size of the body after a compaction, in tokens."""
+        """Return the number of tokens to which a compaction shrinks the window, not counting system
+        and pinned messages."""
         return share(self.room(window), self.target_ratio)
 
     def analyse(self, window: Window) -> Analysis:
-        """The turns and the floor of a window under this plan, without its blocks."""
+        """Group the window's items into units and turns, and mark the units that this plan protects
+        from eviction. Blocks of recalled messages are left out, also from the positions."""
         items, strategy = without_blocks(window.items), self.strategy
         analysis = analyse(items, strategy.keep_first)
         limits = self.room(window), self.items_max, self.bytes_max
@@ -157,29 +187,33 @@ class Plan:
         return analysis
 
     def shrunk(self, count: int) -> int:
-        """The number of messages that an eviction leaves when `count` is the maximum: max(1,
-        ⌊count·target/trigger⌋)."""
+        """Return the value to shrink to after a limit of `count` messages, items or bytes was
+        exceeded: max(1, ⌊count·target/trigger⌋)."""
         return max(1, share(count, self.target_ratio / self.trigger_ratio))
 
 
 def derived_trigger(strategy: Strategy) -> float:
-    """The trigger ratio of a window without one: 1.0 if the strategy evicts by itself, 0.7 if the
-    client compacts and needs time for it."""
+    """Return the default trigger ratio: 1.0 if the strategy evicts by itself, or 0.7 if a client or
+    a compactor writes summaries and needs time for that."""
     return 0.7 if strategy.manual else 1.0
 
 
 class Ratios(NamedTuple):
-    """When a window is compacted and how far, as shares of its budget."""
+    """When a window is compacted and how far, as shares of the tokens available for messages."""
 
     trigger: float
-    """A compaction is due above this share."""
+    """A compaction is due when the messages exceed this share of the available tokens."""
     target: float
-    """A compaction shrinks the window to this share."""
+    """A compaction shrinks the messages to this share of the available tokens."""
 
 
 def resolve_ratios(trigger: float | None, target: float | None, strategy: Strategy) -> Ratios:
-    """The trigger and the target ratio. An omitted target is min(0.5, trigger * 5/7), and so is one
-    that is not below the trigger, which a new strategy of a named policy may have lowered."""
+    """Return the trigger and target ratios, with defaults for those that are None.
+
+    The default target is min(0.5, trigger * 5/7). It also replaces a target that is not below the
+    trigger, which can happen when a named policy changes to a strategy with a lower default
+    trigger.
+    """
     if trigger is None:
         trigger = derived_trigger(strategy)
     if target is None or target >= trigger:
@@ -188,32 +222,41 @@ def resolve_ratios(trigger: float | None, target: float | None, strategy: Strate
 
 
 def share(whole: int, ratio: float) -> int:
-    """⌊whole·ratio⌋, corrected for rounding errors of binary fractions: 0.7 · 90 is 63."""
+    """Return ⌊whole·ratio⌋, corrected for floating-point errors: 0.7 of 90 is 63, not 62."""
     return int(whole * ratio + 1e-7)
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The effect of a compaction: whether the window changed, and whether only W1 required it."""
+    """The result of `compact`: whether the window changed, why, and which messages were removed."""
 
     changed: bool
     forced: bool
+    """Whether the store had to compact although the strategy leaves that to a client or a
+    compactor, because the window exceeded its budget or another hard limit (W1)."""
     reason: str = ""
-    """The limit that the window exceeded; see `_reason`."""
+    """Why the compaction ran: the exceeded limit (`trigger`, `budget`, `limit`, `items` or
+    `bytes`), or `pause` if the prompt cache had expired. Empty if no compaction was due."""
     skipped: tuple[Range, ...] = ()
-    """Messages that the strategy removed."""
+    """The ranges of the messages that an edit, such as `skip_parts`, removed completely."""
     evicted: tuple[Range, ...] = ()
-    """Messages that were evicted after that, also those that a summary stood for."""
+    """The ranges of the evicted messages, including the messages that an evicted summary
+    covered."""
     unsummarized: tuple[Range, ...] = ()
-    """Messages that left before the strategy's compactor had replaced them."""
+    """The ranges of the messages that were evicted before the strategy's compactor had summarized
+    them."""
 
 
 NOTHING = Outcome(changed=False, forced=False)
 
 
 def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outcome:
-    """Bring the window below its target if it is above its trigger. Cheap if it is not. After an
-    append, its `arrival` may be a reason to compact earlier."""
+    """Shrink the window in place to its target size if a compaction is due. The call is cheap
+    otherwise.
+
+    After an append, pass the new message as `arrival`. A long pause before it, or an unusually long
+    question, may cause an early compaction.
+    """
     window.settle()
     if window.is_discount_due:
         window.is_discount_due = False
@@ -241,7 +284,7 @@ def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if not listed and not plan.strategy.has_list:
         return _compact_messages(window, plan, reason)
-    # No message is cut or refused because of the list. It only lowers the target.
+    # The list never causes a message to be truncated or rejected. It only lowers the target.
     if listed:
         window.replace_items(without_lists(before))
     room = plan.room(window) + 1
@@ -256,16 +299,21 @@ def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
 
 
 def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
-    """Whether the provider's cache has expired, and the window is large enough to gain by that."""
+    """Whether the provider's prompt cache has expired, and the window is large enough to be worth
+    compacting now."""
     if not 0 < plan.strategy.cache_lifetime_ms < arrival.pause_ms:
         return False
     return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
 
 
 def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
-    """Whether a chat that has been compacted before is nearly full, and its question is unusually
-    long. Apps put retrieved text into the last question, and take it out later. If its size decided
-    whether the window is compacted, the window's beginning would move back and forth."""
+    """Whether to compact early, because an already compacted chat is nearly full and its new
+    question is unusually long.
+
+    Apps add retrieved text to the last question, and remove that text in later calls. If the
+    question's size decided whether the window is compacted, the window's beginning would move back
+    and forth.
+    """
     room = plan.room(window)
     if not (plan.strategy.is_auto and newest.tokens > LONG_QUESTION_SHARE * room):
         return False
@@ -278,8 +326,12 @@ def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
 
 
 def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
-    """Give a window that had the items `before` its new list. Identifiers take half of what the
-    messages leave free, and notes two thirds. The list keeps its size if that fits."""
+    """Rebuild the window's list of identifiers and notes after messages were removed or edited.
+    `before` contains the window's items before that change.
+
+    Identifiers may take half of the tokens that the messages leave free, and a list with notes two
+    thirds. The list may always keep its previous size if that fits.
+    """
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if listed:
         window.replace_items(without_lists(window.items))
@@ -289,7 +341,7 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
     free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
     if free < 0 and window.waiting:
-        free = listed  # No model gets this window before the results come.
+        free = listed  # The window is not sent to a model until the tool results arrive.
     kept, strategy = max(0, min(listed, free)), plan.strategy
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
@@ -323,8 +375,12 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
 
 
 def _compact_around_block(window: Window, plan: Plan) -> Outcome:
-    """Remove the blocks, except a profile and one that no model has read. If that is not enough,
-    compact the other items in the room that these two leave. So no strategy sees a block."""
+    """Compact a window that contains blocks of recalled messages, so that no strategy has to handle
+    them.
+
+    First removes all blocks except the user's profile and a block that no model has read. If that
+    is not enough, compacts the other items into the space that these two blocks leave.
+    """
     before = window.items
     block, profile = unread_block(before), profile_block(before)
     window.replace_items(
@@ -350,14 +406,16 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
 
 
 def free_tokens(window: Window, plan: Plan) -> int:
-    """How many tokens may join a window before a compaction is due; negative if one is."""
+    """Return how many tokens can be appended before a compaction is due. The result is negative if
+    the window already has too many tokens."""
     room = plan.room(window)
     tokens_max = room if plan.strategy.manual else share(room, plan.trigger_ratio)
     return tokens_max - (window.tokens - window.prefix_tokens)
 
 
 def room_for_block(window: Window, plan: Plan) -> int:
-    """The tokens that the floor leaves below the trigger. The window has no blocks."""
+    """Return the most tokens that a block of recalled messages could take without triggering a
+    compaction, if all evictable messages were removed. The window must contain no blocks."""
     units = plan.analyse(window).units
     if sum([len(unit.positions) for unit in units if unit.floor]) >= plan.items_max:
         return 0
@@ -366,7 +424,9 @@ def room_for_block(window: Window, plan: Plan) -> int:
 
 
 def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
-    """The cuts that bring the kept answers to their share, as far as the target needs them."""
+    """Choose how to truncate the protected answers to earlier requests, or return None to keep
+    them. They are truncated only as far as the target requires, and keep at least
+    `KEPT_ANSWERS_SHARE`."""
     items, whole_calls = window.items, analysis.whole_calls
     answers = [unit for unit in analysis.kept if items[unit.positions[0]].role != "user"]
     positions = [position for unit in answers for position in unit.positions]
@@ -379,13 +439,13 @@ def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shorteni
 
 
 def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
-    """The cuts for a floor that is too large; None if it is not, or if no cuts make it fit.
+    """Choose how to truncate the floor (the messages that are never evicted) of a window that is
+    over budget. Returns None if the floor is small enough, or if no truncation makes it fit.
 
-    The newest and the waiting units are cut if they pass the target. The question, and then the
-    first messages, are cut with them only if the floor does not fit otherwise, or if they would
-    leave those less than half of the target. If the strategy `keeps_question`, the first messages
-    give up what the question needs. A question that the user has just asked loses only what the
-    budget requires, unless that is most of it anyway.
+    The newest message and the tool calls that wait for results are truncated first, if they exceed
+    the target. The last user message, and then the protected first messages, are truncated too only
+    if the floor does not fit otherwise, or if they would leave the others less than half of the
+    target. `_floor_attempts` lists the cases.
     """
     if window.tokens <= plan.budget:
         return None
@@ -462,8 +522,8 @@ def _tokens_of(units: Iterable[Unit]) -> int:
 def _shrink(
     window: Window, plan: Plan, analysis: Analysis, reason: str
 ) -> tuple[tuple[Range, ...], tuple[Range, ...]]:
-    """Run the edits and then eviction, until the goal is met. Returns the messages that each of
-    the two removed."""
+    """Apply the strategy's edits and then evict, until the window is small enough. Returns the
+    ranges of the messages that the edits removed, and the ranges of the evicted messages."""
     goal = _goal(window, plan, analysis, reason)
     before = window.items
     if window.size_bytes > goal.size:
@@ -514,9 +574,12 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
 
 
 def _even_goal(window: Window, plan: Plan) -> int:
-    """The size of the body after a compaction. In a chat, each one removes the same amount. So the
-    window then begins at the same message, however long the last question is, which may be shorter
-    in the next call."""
+    """Return the token count to shrink to, chosen so that each compaction of a chat removes the
+    same amount.
+
+    The window then begins at the same message however long the last question is. That matters
+    because an app may shorten the question in its next call.
+    """
     target, items = plan.target(window), window.items
     if not (items and items[-1].is_plain):
         return target
@@ -527,8 +590,9 @@ def _even_goal(window: Window, plan: Plan) -> int:
 
 
 def _reason(window: Window, plan: Plan) -> str:
-    """The limit because of which a compaction is due: `items` and `bytes` (of every window),
-    `budget` (with a manual strategy), `trigger` or `limit`."""
+    """Return the name of the exceeded limit: `items` or `bytes` for the hard limits of every
+    window, `budget` with a manual strategy, and otherwise `trigger` (tokens) or `limit`
+    (messages)."""
     if window.count > plan.items_max:
         return "items"
     if window.size_bytes > plan.bytes_max:
@@ -540,7 +604,8 @@ def _reason(window: Window, plan: Plan) -> str:
 
 
 def _removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
-    """The messages that only `before` has."""
+    """Return the messages that are in `before` but not in `after`, each as a range of one
+    message."""
     remaining = {item.seq for item in after if type(item) is MessageItem}
     return tuple(
         [
@@ -554,14 +619,15 @@ def _removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Ra
 def _unsummarized(
     before: Sequence[Item], after: Sequence[Item], skipped: Sequence[Range]
 ) -> tuple[Range, ...]:
-    """The messages that a compactor must make up for. Skipped ones are not among them: each would
-    cost a run, and return as a summary in the middle of its turn."""
+    """Return the removed messages that a compactor must still summarize. The `skipped` messages are
+    excluded: each would cost a run of the compactor, and reappear as a summary in the middle of its
+    turn."""
     return tuple(without(merged(_removed_messages(before, after)), merged(skipped)))
 
 
 def is_above_trigger(window: Window, plan: Plan) -> bool:
-    """Whether the body costs more than the trigger's share of the room, or has more messages than a
-    limit allows."""
+    """Whether the window's tokens exceed the trigger for a compaction, or the window exceeds a
+    limit on its messages, items or bytes."""
     room = plan.budget - window.prefix_tokens
     body = window.tokens - window.prefix_tokens
     if body > (share(room, plan.trigger_ratio) if room > 0 else 0):
@@ -572,13 +638,14 @@ def is_above_trigger(window: Window, plan: Plan) -> bool:
     limit = plan.strategy.limit
     if limit is None or count - window.prefix_count <= limit:
         return False
-    # Blocks, the last user message and the first messages do not count.
+    # Blocks of recalled messages, the last user message and protected messages do not count toward
+    # the limit.
     return plan.analyse(window).counted > limit
 
 
 def is_due(window: Window, plan: Plan) -> bool:
-    """Whether compaction acts now. With a manual strategy it acts only above the budget or above
-    the general limits of a window."""
+    """Whether the window must be compacted now. With a manual strategy, that is the case only above
+    the token budget or the hard limits on items and bytes."""
     if plan.strategy.manual:
         return (
             window.tokens > plan.budget
@@ -589,20 +656,22 @@ def is_due(window: Window, plan: Plan) -> bool:
 
 
 def needs_compaction(window: Window, plan: Plan) -> bool:
-    """Whether the window is above its trigger and has units outside the floor to evict."""
+    """Whether the window is above its trigger, and contains messages that a compaction could
+    remove."""
     if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
         return False
     if plan.strategy.is_auto or plan.strategy.kept_tools or plan.strategy.keep_first:
         return any(not unit.floor for unit in plan.analyse(window).units)
-    # A manual window stays above its trigger for many reads. What is evictable among its closed
-    # items alone remains so, whatever follows them.
+    # A manual window stays above its trigger for many reads, so the answer is cached. If the closed
+    # items alone contain something evictable, no later append can change that.
     if not window.has_evictable and _has_evictable(window.items[: window.closed_count]):
         window.has_evictable = True
     return window.has_evictable or _has_evictable(window.items)
 
 
 def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
-    """Blocks leave by themselves, so they are no reason to pay for a summary."""
+    """Whether the window would be within its token trigger without its blocks of recalled messages.
+    Blocks are removed automatically, so they are no reason to pay for a summary."""
     extents = window.extents or to_extents(window.items)
     recalled = sum([extent.tokens for extent in extents if type(extent) is Recalled])
     body = window.tokens - window.prefix_tokens - recalled
@@ -614,9 +683,14 @@ def _has_evictable(items: Sequence[Item]) -> bool:
 
 
 def over_budget_reason(window: Window, plan: Plan) -> str | None:
-    """The reason why the window exceeds its budget: the part of the floor with which it first does.
-    `pinned_prefix` (system and pinned messages), `waiting_calls`, `newest_unit` or `question` (the
-    last user message and the first messages). None if the window fits."""
+    """Return which protected messages make the window exceed its budget, or None if the window
+    fits.
+
+    These groups are added up in order, and the first that passes the budget is returned:
+    `pinned_prefix` (system and pinned messages), `waiting_calls` (tool calls that wait for a
+    result), `newest_unit` (the newest message with its tool calls), and `question` (the last user
+    message and the protected first messages).
+    """
     budget = plan.budget
     if window.tokens <= budget:
         return None

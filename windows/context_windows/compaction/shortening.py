@@ -1,7 +1,9 @@
-"""Makes the items of a window smaller: cuts long parts, and takes media out.
+"""Makes the messages of a window smaller, by truncating long parts and removing media.
 
-The depth of a cut follows from the costs in the part's `PartInfo`; `messages.cuts` says what a cut
-part looks like. Media leaves for `clear_media`, and at the limit of a window's bytes.
+A truncation, or *cut*, removes the middle of a part, and a greater *depth* removes more. The token
+count at each depth is stored in the part's `PartInfo`, so no tokenizer is needed here.
+`messages.cuts` defines the truncated text. Media is removed by the option `clear_media`, and when a
+window exceeds its size limit in bytes.
 """
 
 from collections import Counter, defaultdict
@@ -23,19 +25,19 @@ from context_windows.window.items import Item, MessageItem, as_message, edited
 from context_windows.window.units import Analysis
 
 LEFT_OUT = -1
-"""In place of the depth of a cut: the part leaves whole."""
+"""A special truncation depth, which means that the whole part is removed."""
 
 
 class Shortening(NamedTuple):
-    """Cuts that are chosen but not yet made."""
+    """A set of truncations that were chosen, but not yet applied."""
 
     depths: Mapping[int, Mapping[int, int]]
-    """By the position of the item, and of the part in it."""
+    """The truncation depth of each affected part, by item position and then by part position."""
     tokens: int
-    """The cost of all given items after the cuts."""
+    """The total tokens of all items that were passed to `shorten`, after the truncations."""
 
     def applied(self, items: Sequence[Item]) -> list[Item]:
-        """The items with these cuts."""
+        """Return a copy of the items with the truncations applied."""
         new = list(items)
         for position, depths in self.depths.items():
             skipped = [part for part, depth in depths.items() if depth == LEFT_OUT]
@@ -51,10 +53,14 @@ def shorten(
     tokens_max: int,
     whole_calls: Container[str] = (),
 ) -> Shortening:
-    """Cuts that bring the items at `positions` to `tokens_max`, or as near as possible. The largest
-    part is cut first, one depth at a time, so small parts stay whole. If the deepest cuts would
-    leave more than half of `tokens_max`, a message of several steps first loses the oldest.
-    The calls with the ids `whole_calls` and their results stay as they are."""
+    """Choose truncations that shrink the items at `positions` to `tokens_max`, or as near as
+    possible.
+
+    The largest part is truncated first, one level at a time, so small parts stay intact. If even
+    the deepest truncation would leave more than half of `tokens_max`, a message that contains
+    several agent steps first loses its oldest steps. The tool calls with ids in `whole_calls`, and
+    their results, are not changed.
+    """
     given = {position: items[position] for position in positions}
     tokens = sum([item.tokens for item in given.values()])
     chosen: dict[int, dict[int, int]] = {}
@@ -107,7 +113,7 @@ def _cut_largest_first(
 
 
 def _gain(item: MessageItem, part: int) -> int:
-    """The tokens that the deepest cut of a part saves."""
+    """Return the tokens that truncating a part as far as possible would save."""
     costs = item.parts[part].cut_tokens
     if not costs or part in item.cleared or part in item.stripped:
         return 0
@@ -115,14 +121,18 @@ def _gain(item: MessageItem, part: int) -> int:
 
 
 def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]:
-    """The parts of each step but the last, in messages that have calls with their results, as the
-    AI SDK's do. A step ends before a `step-start`, or after a call if the message has none."""
+    """Yield (item position, removable part positions) for each agent step of a message except the
+    last.
+
+    This applies to messages that contain both tool calls and their results, as the AI SDK's do. A
+    step ends before a `step-start` part, or after each call if the message has no such part.
+    """
     ids = Counter(info.call_id for item in items.values() for _, info in item.active_parts())
     for position, item in items.items():
         parts = list(item.active_parts())
         calls = {at: info for at, info in parts if info.kind == CALL_AND_RESULT}
         if sum([info.tokens - info.output_tokens for info in calls.values()]) <= WHOLE_TOKENS_MAX:
-            continue  # Cuts can make it short.
+            continue  # The calls are small, so truncating their outputs is enough.
         starts = _step_starts(parts, calls)
         step: list[int] = []
         for part, info in parts:
@@ -150,11 +160,12 @@ def _is_self_contained(part: PartInfo, id_counts: Counter[str]) -> bool:
 
 
 PartPosition = tuple[int, int]
-"""The position of an item, and that of one of its parts."""
+"""The location of a part: the item's position in the window, and the part's position in the
+item."""
 
 
 def find_media(items: Sequence[Item]) -> list[PartPosition]:
-    """The parts whose media can be replaced by a note, oldest first."""
+    """Return the locations of the parts whose media can be replaced by a note, oldest first."""
     return [
         (position, part)
         for position, item in enumerate(items)
@@ -168,13 +179,14 @@ def find_media(items: Sequence[Item]) -> list[PartPosition]:
 def stripped(
     items: Sequence[Item], analysis: Analysis, chosen: Iterable[PartPosition]
 ) -> list[Item]:
-    """The items without the media of these parts."""
+    """Return the items with the media of the `chosen` parts replaced by notes. A generated image
+    also loses the reasoning that led to it."""
     parts: dict[int, list[int]] = defaultdict(list)
     thoughts: dict[int, list[int]] = {}
     for position, part in chosen:
         parts[position].append(part)
         if items[position].parts[part].type == GENERATED_IMAGE:
-            # OpenAI refuses reasoning without the item that it led to.
+            # OpenAI rejects reasoning without the output that it led to.
             for before in analysis.unit_of[position].positions:
                 if before < position and type(items[before]) is MessageItem:
                     infos = items[before].active_parts()
@@ -193,8 +205,8 @@ def stripped(
 def without_oldest_files(
     items: Sequence[Item], analysis: Analysis, excess: int
 ) -> list[Item] | None:
-    """The items without so many of their oldest files that their size falls by `excess`, or as near
-    as possible. None if no file can leave."""
+    """Return the items with their oldest files replaced by notes, until `excess` bytes are saved or
+    no removable file remains. Returns None if no file can be removed."""
     chosen: list[PartPosition] = []
     for position, part in find_media(items):
         item = items[position]

@@ -1,8 +1,9 @@
-"""The order in which the strategy `auto` removes old steps.
+"""The order in which the strategy `auto` evicts old steps. A step is a model's action with its
+output.
 
-A step leaves whole, because an edit needs exact lines, which the head and tail of a file do not
-have. Steps that read or write a file stay longer than searches and the output of commands: nearly
-all text that edits quote comes from them (docs/design/windows.md).
+A step is evicted whole rather than truncated, because a file edit needs exact lines, which a
+truncated file may lack. Steps that read or write a file are kept longer than searches and commands,
+because nearly all text that edits quote comes from them (docs/design/windows.md).
 """
 
 import re
@@ -13,21 +14,26 @@ from context_windows.window.items import Item
 from context_windows.window.units import Analysis, Unit
 
 Group = list[Unit]
-"""Units that leave together."""
+"""Units (messages with their tool results) that are evicted together."""
 
 NEWEST_SHARE = 0.07
-"""The newest steps leave last, whatever they are, up to this share of all that may leave."""
+"""The newest steps are evicted last even if they involve no file, up to this share of all evictable
+tokens."""
 
 _WITH_FILE = re.compile(
     rb'"(?:file_?[pP]ath|path|file)":"[^"]{0,300}\.\w{1,10}"|\b(?:sed -n|cat|nl) |Begin Patch'
 )
-"""In the JSON of a call: an argument that names a file, or a command that shows or changes one."""
+"""Matches, in the JSON of a tool call, an argument that names a file or a command that shows or
+changes a file."""
 SEARCHED_BYTES_MAX = 16_384
 
 
 def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Group]) -> list[Group]:
-    """The units that may leave, the first to go first. A request leaves with its last step.
-    `by_turn` is the order of the other strategies, which also has the summaries."""
+    """Return the evictable units in groups, in the order in which the strategy `auto` evicts them.
+
+    A user's request is evicted together with the model's last response to it. `by_turn` is the
+    order of the other strategies, from which the summaries are taken.
+    """
     *earlier, last = map(_groups_of, find_turns(items, analysis))
     groups = [group for turn in earlier for group in turn]
     in_turns = {unit for group in (*groups, *last) for unit in group}
@@ -38,7 +44,8 @@ def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Grou
 
 
 def is_step(items: Sequence[Item], group: Group) -> bool:
-    """Whether a group ends with an output, which is of little use in parts."""
+    """Whether the group ends with a tool call, a tool result or a command's output. Such a group is
+    of little use when it is truncated."""
     last = items[group[-1].positions[-1]]
     return last.has_links() or (len(group) > 1 and last.role == "user")
 
@@ -52,7 +59,8 @@ def _groups_of(turn: Turn) -> list[Group]:
 
 
 def _files_last(items: Sequence[Item], groups: list[Group]) -> list[Group]:
-    """If the agent works on files, its other old steps go first."""
+    """Reorder the groups so that old steps that involve no file are evicted first. The order is
+    unchanged if no old step involves a file."""
     sizes = [sum([unit.tokens for unit in group]) for group in groups]
     count, free_tokens = len(groups), int(NEWEST_SHARE * sum(sizes))
     while count and (free_tokens := free_tokens - sizes[count - 1]) >= 0:

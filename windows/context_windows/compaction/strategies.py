@@ -1,9 +1,9 @@
-"""The built-in strategies, by name and configuration.
+"""Parses the name and config of a compaction strategy.
 
-`parse_strategy` refuses invalid configurations before they reach the log (S1) and returns a
-`Strategy`, which compaction runs when commands are applied. A change of any strategy's
-behaviour needs a new `REVISION`. `summarize` and `webhook` run outside
-(`compactors`), so here they only have their configuration checked.
+`parse_strategy` rejects an invalid config before it reaches the Raft log (S1), and returns the
+`Strategy` that `compact` follows. Any change in a strategy's behaviour needs a new `REVISION`. For
+`summarize` and `webhook`, only the config is checked here, because the server makes their calls
+(see `compactors`).
 """
 
 from collections.abc import Mapping
@@ -35,25 +35,32 @@ from context_windows.errors import InvalidPolicyError
 LIMIT_MAX = 1_000_000
 
 REVISION = 2
-"""The revision of the rules by which windows are compacted. Replicas must apply one log alike, so
-each command names the revision of its proposer, and nodes with different revisions do not form a
-cluster. `tests/contexts/test_revision.py` fails if a window changes and this number does not."""
+"""The version of the compaction rules. Increase it with any change that alters a window.
+
+Replicas must build the same windows from the same log. So each command names the revision of the
+node that proposed it, and nodes with different revisions do not form a cluster.
+`tests/contexts/test_revision.py` fails if a window changes and this number does not.
+"""
 
 
 class BuiltInConfig(StrategyConfig, frozen=True):
-    """The configuration of a strategy that runs in the state machine."""
+    """The base class for the configs of the strategies that call no external service."""
 
     def strategy(self, field: str) -> Strategy:
-        """The strategy without the common options. Raises `InvalidPolicyError` for an invalid
-        value. `field` is the config's path."""
+        """Return the strategy for this config, without the options that all strategies share.
+
+        Raises `InvalidPolicyError` for an invalid value. `field` is the config's path in the
+        request, for the error message.
+        """
         raise NotImplementedError
 
 
 class LastNConfig(BuiltInConfig, frozen=True):
-    """`limit`: maximum number of messages, without system, pinned and the last user message. Above
-    it the oldest turns leave."""
+    """The config of the strategy `last_n`, which evicts the oldest turns."""
 
     limit: int | None = None
+    """Maximum number of messages, not counting the leading system messages, pinned messages and the
+    last user message. Above the limit, the oldest turns are evicted."""
 
     def strategy(self, field: str) -> Strategy:
         check_range(self.limit, 1, LIMIT_MAX, f"{field}.limit")
@@ -61,8 +68,13 @@ class LastNConfig(BuiltInConfig, frozen=True):
 
 
 class SkipPartsConfig(BuiltInConfig, frozen=True):
-    """`kinds`: prefixes of the part types to leave out; `skip_kinds` is an alias. The newest
-    `keep_last` messages stay whole. `limit` as in `last_n`."""
+    """The config of the strategy `skip_parts`, which removes parts of certain types from old
+    messages.
+
+    `kinds` lists the part types to remove, or prefixes of them, and `skip_kinds` is an alias for
+    it. The newest `keep_last` messages are not edited. `limit` is the maximum number of messages,
+    as for `last_n`.
+    """
 
     kinds: list[str] | None = None
     skip_kinds: list[str] | None = None
@@ -83,23 +95,28 @@ class SkipPartsConfig(BuiltInConfig, frozen=True):
 
 
 class SemanticConfig(LastNConfig, frozen=True):
-    """The oldest turns leave as in `last_n`, and their best sentences stay as notes."""
+    """The config of the strategy `semantic`, which evicts the oldest turns like `last_n`, but keeps
+    their most informative sentences as notes."""
 
     def strategy(self, field: str) -> Strategy:
         return replace(LastNConfig.strategy(self, field), notes=True)
 
 
 class ManualConfig(BuiltInConfig, frozen=True):
-    """The client compacts, and the store evicts only above the budget."""
+    """The config of the strategy `manual`, which leaves compaction to the client. The store evicts
+    messages only when the window exceeds its budget."""
 
     def strategy(self, field: str) -> Strategy:
         return Strategy(manual=True)
 
 
 class AutoConfig(BuiltInConfig, frozen=True):
-    """Keeps what a model cannot read again: the user's words, the present task, the plan, and the
-    results of `exclude_tools`. Old steps leave whole. After a pause of more than `cache_lifetime_s`
-    the window is compacted early; 0 turns that off."""
+    """The config of the default strategy, `auto`, which evicts old agent steps whole.
+
+    It keeps what a model cannot read again: the user's messages, the current task, the plan, and
+    the results of the tools in `exclude_tools`. After a pause of more than `cache_lifetime_s`, the
+    window is compacted early; 0 disables that.
+    """
 
     exclude_tools: list[str] = msgspec.field(default_factory=list)
     identifiers: bool = True
@@ -117,7 +134,7 @@ class AutoConfig(BuiltInConfig, frozen=True):
 
 _CONFIGS: dict[str, type[BuiltInConfig | Compactor]] = {
     "auto": AutoConfig,
-    "agent": AutoConfig,  # Its name in 0.1.
+    "agent": AutoConfig,  # The name of `auto` in release 0.1.
     "last_n": LastNConfig,
     "skip_parts": SkipPartsConfig,
     "semantic": SemanticConfig,
@@ -134,12 +151,12 @@ _INSTEAD = {
     "plugin": "serve your function over HTTP, and use 'webhook'",
     "worker": "use 'manual', and let your worker compact the windows that have needs_compaction",
 }
-"""What to write instead of a name that is no strategy."""
+"""Advice for the error message, by the names that users may mistake for a strategy."""
 
 
 def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") -> Strategy:
-    """The strategy with this name and config. Raises `InvalidPolicyError` with the path of the
-    invalid field and the valid values."""
+    """Validate a strategy's name and config, and return the strategy. Raises `InvalidPolicyError`
+    with the path of the invalid field and the valid values."""
     if name not in _CONFIGS:
         advice = _INSTEAD.get(name, f"use one of {', '.join(STRATEGY_NAMES)}")
         raise InvalidPolicyError(f"There is no strategy {name!r}; {advice}.", field="strategy")
@@ -154,14 +171,15 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
         return strategy
     removing = msgspec.structs.asdict(parsed)
     if strategy.compactor:
-        # Another prompt or endpoint of a compactor is no reason to pay for all summaries again.
+        # Changing a compactor's prompt or endpoint is no reason to pay for all summaries again.
         removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
     name = DEFAULT_NAME if isinstance(parsed, AutoConfig) else name
     return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
 
 
 def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:
-    """The strategy with the common options. Their edits come before its own."""
+    """Return the strategy with the options that all strategies share. The options' edits run before
+    the strategy's own edits."""
     check_range(config.keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
     edits: list[Edit] = []
     kept_tools = strategy.kept_tools
@@ -205,8 +223,8 @@ def _convert(
 
 
 def _valid_values(kind: type, where: str) -> str:
-    """The fields of a configuration or of its option `where`, or the values of its field `where` if
-    they are words."""
+    """Describe what is valid at the path `where` in a config class, for an error message. Lists the
+    fields of an object, or the allowed strings of a field. Returns "" for other types."""
     fields = {f".{field.name}": field.type for field in msgspec.structs.fields(kind)}
     if not where:
         return ", ".join(name[1:] for name in fields)
@@ -218,4 +236,4 @@ def _valid_values(kind: type, where: str) -> str:
 
 
 DEFAULT_STRATEGY = parse_strategy(DEFAULT_NAME, {})
-"""For windows without a policy."""
+"""The strategy for windows without a policy: `auto` with its default settings."""

@@ -1,15 +1,15 @@
-"""Finds what a user has asked for in a window, however it came, and the model's steps after it.
+"""Finds the user's requests in a window, and the model's steps after each request.
 
     for turn in find_turns(items, analysis):
         print(turn.request, len(turn.steps))
 
 A *request* is text that a user has written. It is usually a user message, but some apps deliver it
-as the result of a tool that asks the user. And many user messages are no requests: apps use that
-role for the output of commands and for their own notices.
+as the result of a tool that asks the user. Conversely, many user messages are not requests, because
+apps use that role for the output of commands and for their own notices.
 
-Apps mark such text in their own ways. A text with a mark that is not known here counts as a
-request, so a mistake keeps too much rather than too little. All patterns are ASCII, so that every
-version of Python gives the same result.
+Each app marks such generated text in its own way. Text without a known mark counts as a request, so
+a mistake keeps too much rather than too little. All patterns are ASCII, so that every version of
+Python gives the same result.
 """
 
 import re
@@ -29,7 +29,8 @@ _ASKING_TOOL = re.compile(
     r"attempt_completion|plan_mode_respon|(?<![a-z])ask_?(?:followup|user|human)|request_user_input",
     re.ASCII | re.IGNORECASE,
 )
-"""The tools whose results a user writes: those of Cline, Roo Code, Claude Code and Codex."""
+"""Matches the names of the tools whose result is the user's reply, in Cline, Roo Code, Claude Code
+and Codex."""
 
 _FROM_APP = re.compile(
     r"\s*+(?:<(?:returncode|output|observation|warning|error|tool[_-]|function_|system[_-]|bash-"
@@ -40,51 +41,58 @@ _FROM_APP = re.compile(
     r"|caveat: the messages below)",
     re.ASCII | re.IGNORECASE,
 )
-"""The beginning of a text that an app has written in the user's role."""
+"""Matches the beginning of a user message that an app generated, such as the output of a
+command."""
 
 _TYPED_TAGS = ("task", "feedback", "answer", "user_message", "user_query", "command-args")
-"""Apps put what the user has typed into these tags."""
+"""The names of the tags in which apps wrap the text that the user typed."""
 _NEW_TASK = "New task:\n"
-"""smolagents joins this to the last output."""
+"""The prefix with which smolagents appends a user's new task to the last output."""
 _REMINDER, _REMINDER_END = "<system-reminder>", "</system-reminder>"
 _RESULT_HEADER = re.compile(r"\[[^\]\n]{1,200}+\] Result:\s*+")
-"""Cline sends this as a text of its own before the text of a result."""
+"""Matches the header that Cline sends as a separate text part before a tool's output."""
 _REFUSAL, _REASON = "The user doesn't want to proceed", "the user said:\n"
-"""Claude Code's result for a call that the user has refused, and what introduces the reason."""
+"""The beginning of Claude Code's result for a tool call that the user rejected, and the words that
+introduce the user's reason."""
 _DENIAL = "The user denied this operation"
-"""The same in Cline and Roo Code."""
+"""The beginning of Cline's and Roo Code's result for a tool call that the user rejected."""
 
 OPENING_MAX, OPENING_QUESTIONS_MAX = 16, 6
-"""The number of first messages in which an opening ends, and of user messages before any answer."""
+"""Limits for `find_opening`: the number of first messages that are examined, and the maximum number
+of consecutive user messages that count as an app's standing context."""
 ACKNOWLEDGMENT_CHARS_MAX, CONTEXT_CHARS_MIN = 120, 200
 _ACKNOWLEDGMENT = re.compile(r"(?:ok|understood)[^?]*+", re.ASCII | re.IGNORECASE)
 
 
 @dataclass(slots=True)
 class Turn:
-    """A request, and all that follows it up to the next request."""
+    """A request that the user wrote, and everything that follows it up to the next request."""
 
     request: Unit | None
-    """None for what stands before the first request of a window."""
+    """The unit (group of messages) that contains the user's request. None for the messages before
+    the first request in the window."""
     text: str = ""
-    """What the user has written."""
+    """The text that the user wrote in the request."""
     steps: list[list[Unit]] = field(default_factory=list)
-    """Each is a unit of the model, with the outputs that follow it as user messages."""
+    """The model's responses to the request. Each step is one response with its tool results,
+    followed by any command outputs that arrived as user messages."""
 
 
 class Typed(NamedTuple):
-    """A text that a user has written."""
+    """Text that a user wrote, with the message and the position of the part that contains it."""
 
     item: MessageItem
     part: int
     text: str
     is_certain: bool
-    """False if a file or a web page in an output could look the same. Such a text is never quoted,
-    which would give it the user's authority."""
+    """Whether the text is certainly the user's. False if a file or a web page in a tool's output
+    could look the same. Uncertain text is never quoted, because a quote carries the user's
+    authority."""
 
 
 def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
-    """All turns, the oldest first. They have no summaries, and no system prompt."""
+    """Split a window at the user's requests, and return the turns, oldest first. Summaries and the
+    system prompt belong to no turn."""
     turns = [Turn(None)]
     for unit in analysis.units:
         first = items[unit.positions[0]]
@@ -101,9 +109,11 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
 
 
 def find_opening(items: Sequence[Item]) -> list[MessageItem]:
-    """The first messages, if an app has put its standing context there. Codex sends its rules as
-    user messages before the task, and aider sends files as a long user message with a short fixed
-    answer."""
+    """Return the first messages if an app has put standing context there, or else an empty list.
+
+    Codex sends its rules as user messages before the task. aider sends files as a long user
+    message, followed by a short fixed answer.
+    """
     messages = _first_messages(items)
     greeting = len([*takewhile(lambda item: item.role == "assistant" and item.is_plain, messages)])
     asked = [*takewhile(MessageItem.is_question, messages[greeting:])]
@@ -145,8 +155,8 @@ def _whole_text(item: MessageItem) -> str:
 
 
 def typed_texts(items: Sequence[Item]) -> Iterator[Typed]:
-    """What a user has written in these items. The reply to a question of the model counts only if
-    its call is among them."""
+    """Yield the texts in these items that a user wrote, rather than an app or a tool. A reply to a
+    tool that asks the user is found only if the tool call is among the items."""
     asking = set[str]()
     for item in items:
         if type(item) is not MessageItem or (item.is_plain and item.role != "user"):
@@ -185,7 +195,8 @@ def _typed_in(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
 
 
 def _typed_as_text(text: str) -> tuple[str, bool]:
-    """The part of a user's message that no app has written, and whether that is certain."""
+    """Return the portion of a user message that the user typed, without any text that an app added,
+    and whether the user certainly typed it."""
     if not _FROM_APP.match(text):
         return text, True
     if text.lstrip(" \n").startswith(_REMINDER):
@@ -200,7 +211,8 @@ def _typed_as_text(text: str) -> tuple[str, bool]:
 
 
 def _reason_in(output: str) -> str:
-    """Why the user has refused a call, if the output says so."""
+    """Return the user's reason for rejecting a tool call, or "" if the output contains no
+    reason."""
     if output.startswith(_REFUSAL):
         return output.partition(_REASON)[2]
     return _in_tags(output) if output.startswith(_DENIAL) else ""

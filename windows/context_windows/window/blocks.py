@@ -1,8 +1,8 @@
-"""Blocks of recalled messages: earlier messages, quoted as a user's text before a question.
+"""Finds and places blocks: user messages that quote earlier messages which a search has recalled.
 
-Invariants of a window: a block stands directly before its question, and quotes no message that the
-window has. At most one block has the user's profile, and no question of its own.
-docs/design/search.md has the reasons.
+Invariants: a block comes directly before the question for which it was recalled, and quotes no
+message that is in the window. At most one block contains the user's profile, and that block belongs
+to no question. docs/design/search.md gives the reasons.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,16 +12,19 @@ from context_windows.window.synthetic_items import RecalledItem
 
 
 def has_blocks(items: Iterable[Item]) -> bool:
+    """Whether any item is a block of recalled messages."""
     return RecalledItem in map(type, items)
 
 
 def without_blocks(items: Iterable[Item]) -> list[Item]:
+    """Return all items except the blocks of recalled messages."""
     return [item for item in items if type(item) is not RecalledItem]
 
 
 def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> list[Item]:
-    """The items with `block` inserted before its question, which must be among them. A profile
-    goes before message `question_seq`, or after the first system messages if that is 0."""
+    """Return the items with a block of recalled messages inserted before its question, which must
+    be among the items. A block with the user's profile is inserted before message `question_seq`,
+    or after the leading system messages if `question_seq` is 0."""
     if seq := block.seq or question_seq:
         position = next(at for at in reversed(range(len(items))) if items[at].is_message(seq))
     else:
@@ -31,12 +34,13 @@ def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> lis
 
 
 def profile_block(items: Iterable[Item]) -> Item | None:
+    """Return the item that contains the user's profile, or None if there is no such item."""
     return next((item for item in items if item.is_profile()), None)
 
 
 def unread_block(items: Sequence[Item]) -> Item | None:
-    """The block that no model has read yet: only system messages follow its question. None if there
-    is no such block."""
+    """Return the block of recalled messages that no model has read yet, or None. A block is unread
+    if only system messages follow the question for which it was recalled."""
     non_system = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
     question, block = next(non_system, None), next(non_system, None)
     if question is None or type(block) is not RecalledItem:

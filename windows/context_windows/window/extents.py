@@ -1,6 +1,7 @@
-"""The extents of a window: how a record stores its items.
+"""Extents: the compact form in which a window's items are stored in the database.
 
-Messages that the history has unchanged are stored as ranges, so a long window takes few bytes.
+A run of unchanged messages is stored as a range of sequence numbers, so a long window takes few
+bytes. Every other item is stored as an extent of its own.
 """
 
 from collections.abc import Callable, Iterable
@@ -21,14 +22,16 @@ from context_windows.window.synthetic_items import (
 
 
 class Unchanged(msgspec.Struct, array_like=True, tag=0, forbid_unknown_fields=True):
-    """The messages from `first` to `last`, as the history has them."""
+    """A run of unedited messages in a stored window: sequence numbers `first` to `last`,
+    inclusive."""
 
     first: int
     last: int
 
 
 class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
-    """A message that is pinned, or that differs from the one in the history; see `MessageItem`."""
+    """The stored edits of a message that is pinned or differs from the message in the history.
+    `MessageItem` documents the fields."""
 
     seq: int
     pinned: bool
@@ -37,19 +40,23 @@ class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     counts: tuple[int, ...] | None
     cuts: tuple[tuple[int, int], ...] = ()
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """The `cut_tokens` of each part after a recount; empty if `counts` is None."""
+    """Each part's token counts at every truncation depth, if the message was counted again. Empty
+    if `counts` is None."""
     stripped: tuple[int, ...] = ()
     bare_tokens: tuple[int, ...] = ()
-    """The `bare_tokens` of each part after a recount; empty if `counts` is None."""
+    """Each part's token count without its media, if the message was counted again. Empty if
+    `counts` is None."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknown_fields=True):
-    """An item that a rewrite put in place of the messages from `first` to `last`."""
+    """The stored form of a summary that replaces the messages with sequence numbers `first` to
+    `last`."""
 
     first: int
     last: int
     body: bytes | None
-    """None if the record of an earlier rewrite has it: the one that `origin` names."""
+    """The summary's JSON. None if the JSON is stored with the earlier version of the window that
+    `origin` names."""
     role: str
     tokens: int
     parts: tuple[PartInfo, ...]
@@ -57,23 +64,26 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknow
 
     @property
     def made_from(self) -> tuple[Range, ...]:
+        """The ranges of messages from which the summary was written."""
         return ((self.first, self.last),)
 
 
 class Marker(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_unknown_fields=True):
-    """The replacement for the missing result of a call in message `seq`."""
+    """The stored form of the placeholder for a missing tool result. The call is in message
+    `seq`."""
 
     seq: int
     call_id: str
 
 
 class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unknown_fields=True):
-    """The block of the question `seq`. It has copies of the messages `quoted`, and of those of
-    other contexts in `sources`."""
+    """The stored form of a block of recalled messages, which precedes the question `seq`. The block
+    quotes the messages `quoted` of this context, and the messages `sources` of other contexts."""
 
     seq: int
     body: bytes | None
-    """None if an earlier record has it, as in `Summary`."""
+    """The block's JSON. None if the JSON is stored with the earlier version of the window that
+    `origin` names."""
     tokens: int
     quoted: tuple[Range, ...]
     origin: tuple[int, int]
@@ -81,35 +91,39 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
 
     @property
     def made_from(self) -> tuple[Range, ...]:
+        """The ranges of this context's messages that the block depends on, including its
+        question."""
         return *self.quoted, (self.seq, self.seq)
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
-    """The list of identifiers and notes."""
+    """The stored form of the list of identifiers and notes that were kept from removed messages."""
 
     entries: tuple[ListEntry, ...]
 
     def with_entries(self, stays: Callable[[ListEntry], bool]) -> list["Listed"]:
-        """The list with the entries that `stays` accepts; nothing if it shows none."""
+        """Return a filtered copy, with the entries for which `stays` is true, as a list of one
+        extent. The result is empty if none of those entries is shown to the model."""
         kept = tuple(filter(stays, self.entries))
         return [Listed(kept)] if any(entry.is_shown for entry in kept) else []
 
 
 Extent = Unchanged | Edited | Summary | Marker | Recalled | Listed
+"""The stored form of one item of a window, or of a run of unchanged messages."""
 
 WithBody = Summary | Recalled
-"""The extents with a text that the history does not have."""
+"""The stored items whose text cannot be read from the history: summaries and recalled blocks."""
 
 
 def to_extents(items: Iterable[Item]) -> list[Extent]:
-    """The extents of a window's items."""
+    """Convert a window's items to their compact stored form."""
     extents: list[Extent] = []
     add_extents(extents, items)
     return extents
 
 
 def add_extents(extents: list[Extent], items: Iterable[Item]) -> None:
-    """Add the extents of items that joined a window at its end."""
+    """Extend a window's stored form, in place, with items that were appended to the window."""
     last = extents[-1] if extents else None
     for item in items:
         # An edited message never has its original body, so most items need no further check.
@@ -127,7 +141,7 @@ def add_extents(extents: list[Extent], items: Iterable[Item]) -> None:
 
 
 def _to_extent(item: Item) -> Extent:
-    """The extent of an item that needs one of its own."""
+    """Return the stored form of an item that cannot be part of a run of unchanged messages."""
     if type(item) is MessageItem:
         return Edited(
             item.seq,

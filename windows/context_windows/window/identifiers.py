@@ -1,14 +1,14 @@
-"""Finds the identifiers in a message.
+"""Finds the identifiers in a message, so that a window can keep them after removing the message.
 
     find_identifiers({"type": "text", "text": "Order A-1042 is late."}, "user")
     # [Found(key="id", value="A-1042", ...)]
 
 An identifier is a value that a model must repeat exactly and cannot derive: an id, a code, a path,
-a URL, an e-mail address, a date, a name in code. Short values in JSON, such as a name or a status,
-rank below them.
+a URL, an e-mail address, a date or a name in code. Other short values in JSON, such as a person's
+name or a status, are found too, but rank lower.
 
 Invariants: all patterns are ASCII, so the result does not depend on the version of Unicode; a value
-has no line break and no markup, and at most three words; the time for a part is bounded.
+contains no line break, no markup and at most three words; the time to search a part is bounded.
 """
 
 import re
@@ -32,37 +32,43 @@ from context_windows.messages.parts import (
 from context_windows.window.list_entries import count_pair
 
 VALUE_CHARS_MAX, NAME_CHARS_MAX = 200, 64
+"""Maximum length of an identifier, and of a name in code such as `user_id`."""
 TEXT_CHARS_MAX = 16_384
-"""Of a longer text only the beginning and the end are searched."""
+"""Maximum number of characters that are searched in a text part. In longer text, only the beginning
+and the end are searched."""
 WHOLE_CHARS_MAX, ENDS_CHARS = 1_500, 400
-"""A longer string in a call or a result is usually a file or a log, which the model can read again.
-Only so many characters of its beginning and its end together are searched."""
+"""A string in a tool call or result is searched completely up to `WHOLE_CHARS_MAX` characters. A
+longer string is usually a file or a log, which the model can read again, so only `ENDS_CHARS`
+characters are searched, half at each end."""
 JSON_CHARS_MAX = 131_072
-"""A longer string is searched as text, also if it is JSON."""
+"""Maximum length of a string that is parsed as JSON. A longer string is searched as plain text."""
 STRING_CHARS_MAX = 49_152
-"""The search of one part's JSON ends after so many characters of its strings."""
+"""Maximum total number of string characters that are searched in the JSON of one message part."""
 VALUES_MAX = 2_000
-"""Maximum number of JSON values that are read in one part."""
+"""Maximum number of JSON values that are read in one message part."""
 NESTING_MAX = 32
+"""Maximum depth to which JSON arrays and objects are searched."""
 FOUND_MAX = 400
-"""Maximum number of identifiers that one part gives."""
+"""Maximum number of identifiers that are taken from one message part."""
 
 EXACT, CODE, WORD = 8, 4, 2
-"""The strength of a value: an id, a path or an address; a date, a number or a code of letters; a
-name in code or any other short value."""
+"""The values of `Found.strength`. `EXACT` is for ids, paths and addresses. `CODE` is for dates,
+four-digit numbers and uppercase codes. `WORD` is for names in code and other short values."""
 
 
 class Found(NamedTuple):
-    """A value in a part."""
+    """An identifier that was found in a message part."""
 
     key: str
-    """Its name in JSON. In a text, its kind: `id`, `path` and so on."""
+    """The name of the JSON field that contains the value. For a value in plain text, its kind
+    instead, such as `id` or `path`."""
     value: str
     strength: int
+    """How important it is to keep this kind of value: `EXACT`, `CODE` or `WORD`."""
     is_named: bool
-    """Whether the key is a name."""
+    """Whether `key` is the name of a JSON field, rather than a kind such as `path`."""
     is_output: bool = False
-    """Whether a tool has returned it. A person or a model chose all others."""
+    """Whether the value comes from a tool result. Otherwise a person or a model wrote it."""
 
 
 _IN_TEXT = re.compile(
@@ -89,7 +95,7 @@ _NAME = re.compile(
     r"(?<![\w\\])(?:_*[A-Za-z][A-Za-z0-9]*+(?>_++[A-Za-z0-9]++)++_*+|_*[A-Za-z][a-z0-9]++[A-Z]\w++)",
     re.ASCII,
 )
-"""In snake case or in camel case."""
+"""Matches a name in code, in snake_case or camelCase."""
 _FENCE = re.compile("```|~~~")
 _DIGIT = re.compile(r"[0-9]")
 _DIGITS = re.compile(r"[0-9].*[0-9].*[0-9]")
@@ -106,7 +112,8 @@ _VAGUE_KEYS = frozenset({"id", "name", "number", "code", "key", "value"})
 
 
 def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
-    """The identifiers in a call, a result, a user's text or a model's code, each once."""
+    """Return the distinct identifiers in a message part. Searches tool calls, tool results, the
+    text of users and tools, and the code blocks in a model's text."""
     found: dict[Found, None] = {}
     for each in _in_part(part, role):
         found[each] = None
@@ -116,16 +123,20 @@ def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
 
 
 def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """`PartInfo.identifier_tokens`: `count_pair` for each of `find_identifiers`, in two bytes.
-    0 stands for a cost that a byte does not hold."""
+    """Count the tokens of a part's identifiers, for `PartInfo.identifier_tokens`.
+
+    Returns two bytes for each result of `find_identifiers`: the tokens of its key and of its value.
+    A byte is 0 if the count is above 255. `count` returns the number of tokens in a string.
+    """
     count = cache(count)  # Keys repeat.
     pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
     return bytes([cost if cost < 256 else 0 for pair in pairs for cost in pair])
 
 
 def found_costs(found: Found, position: int, counted: bytes) -> tuple[int, int]:
-    """`count_pair` for the identifier at this position of its part: from `counted`, the result of
-    `count_identifiers`, or else upper bounds."""
+    """Return the token counts of an identifier's key and value. `position` is the identifier's
+    index in its part, and `counted` is the part's result of `count_identifiers`. Returns upper
+    bounds if `counted` lacks the counts."""
     pair = counted[2 * position : 2 * position + 2]
     if len(pair) == 2 and all(pair):
         return pair[0], pair[1]
@@ -136,7 +147,7 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
     kind = part_kind(part)
     if kind == TEXT and role in ("user", "tool"):
         yield from in_text(part["text"])
-    elif kind == TEXT and role == "assistant":  # Some agents write their commands so.
+    elif kind == TEXT and role == "assistant":  # Some agents put commands in code blocks.
         yield from in_text(" ".join(_FENCE.split(part["text"][: 2 * TEXT_CHARS_MAX])[1::2]))
     if kind in (CALL, CALL_AND_RESULT):
         yield from _in_json(part.get("input"))
@@ -146,7 +157,7 @@ def _in_part(part: Mapping[str, Any], role: str) -> Iterator[Found]:
 
 
 def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
-    """The values in a text that their shape shows to be identifiers."""
+    """Yield the values in plain text that look like identifiers, such as ids, paths and URLs."""
     text = _searchable_text(text, chars_max)
     taken: set[str] = set()
     for match in _IN_TEXT.finditer(text):
@@ -165,16 +176,17 @@ def in_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> Iterator[Found]:
 def _searchable_text(text: str, chars_max: int) -> str:
     """Return the text without its lowercase words, and without its middle if it is too long."""
     if len(text) > chars_max:
-        # Without the two words that the cut may have split.
+        # Also drop the two words that the truncation may have split.
         half = chars_max // 2
         text = f"{text[:half].rpartition(' ')[0]} {text[-half:].partition(' ')[2]}"
-    # No pattern accepts an ordinary word, and it is much faster to remove them than to search them.
+    # No pattern matches an ordinary word, and removing such words is faster than searching them.
     words = text.split(" ")
     return " ".join(["" if word.isalpha() and word.islower() else word for word in words])
 
 
 def _id_strength(word: str) -> int:
-    """0 for an ordinary word, and for a quantity such as `20th` or `1.5GB`."""
+    """Return the `Found.strength` of a word that may be an id. Returns 0 for an ordinary word, and
+    for a quantity such as `20th` or `1.5GB`."""
     if _DIGIT.search(word) is None:
         return CODE if _CAPITALS.fullmatch(word) else 0
     if _NUMBER.fullmatch(word):
@@ -209,10 +221,11 @@ def _is_numeric_id(key: str, number: int) -> bool:
 
 
 def _decoded(text: str) -> Any:
-    """The value of a string that is a JSON object or array; else the string."""
+    """Parse a string that contains a JSON object or array. Any other string is returned unchanged,
+    and so is JSON that is too long or too deeply nested."""
     if len(text) > JSON_CHARS_MAX or not text.lstrip(" \t\r\n").startswith(("{", "[")):
         return text
-    # The decoder's own limit of depth differs between replicas.
+    # Check the depth here, because the decoder's recursion limit differs between replicas.
     depth = 0
     for bracket in re.findall(r'"(?>[^"\\]++|\\.)*+"?|([\[\]{}])', text):
         if bracket in ("[", "{"):
@@ -228,13 +241,14 @@ def _decoded(text: str) -> Any:
 
 
 def _fields(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """The members of the object at `key`, each with the key under which its values are listed."""
+    """Yield the values of a JSON object, each with the key under which it would be listed. `key` is
+    the name of the object itself. An object that contains a file's data yields nothing."""
     if value.get("type") == "text" and "text" in value:
-        yield key, value["text"]  # a block of content
+        yield key, value["text"]  # a text block in a tool's output
     elif value.keys().isdisjoint(MIME_FIELDS) or not ("data" in value or "blob" in value):
         for name, each in islice(value.items(), VALUES_MAX):
             if not _KEY.fullmatch(name) or _DIGITS.search(name) or "/" in name or "@" in name:
-                yield key, name  # a map by id
+                yield key, name  # The field name is itself an id.
                 yield key, each
             elif name in _VAGUE_KEYS and key and "." not in key:
                 yield f"{key}.{name}", each

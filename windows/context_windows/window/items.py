@@ -1,9 +1,9 @@
-"""The items of a window: what all kinds share, and the item for a message of the history.
+"""The elements of a window: the base class `Item`, and `MessageItem` for a message of the history.
 
-The other kinds are in `synthetic_items`.
+The other kinds of items are in `synthetic_items`.
 
-Invariants: an item in a window never changes (an edit makes a new item); `tokens` is the cost of
-its parts plus its overhead.
+Invariants: an item is immutable, so an edit creates a new item; `tokens` is the token count of the
+item's parts plus the overhead of a message.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -33,16 +33,19 @@ from context_windows.messages.parts import (
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
 MESSAGE_OVERHEAD_TOKENS = 4
-"""The cost of a message in addition to its parts (role and separators)."""
+"""The tokens that a message costs in addition to its parts, for its role and separators."""
 
 PLACEHOLDER_TOKENS = 72
-"""The cost of a cleared result. It is an upper bound for the compact JSON of a result
-with `PLACEHOLDER_TEXT`, any seq, and an id of OpenAI, Anthropic, vLLM or a UUID, in o200k_base and
-cl100k_base, including the AI SDK's longer form (measured: at most 72)."""
+"""The tokens that a tool result costs after its output was replaced by `PLACEHOLDER_TEXT`.
+
+This is an upper bound for the result's compact JSON, including the AI SDK's longer form. It was
+measured in o200k_base and cl100k_base, with any sequence number, and with UUIDs and the call ids of
+OpenAI, Anthropic and vLLM.
+"""
 
 FILE_WEIGHT_DIVISOR = 16
-"""The base64 of stored files counts with this share in the size of a window. It is
-sent, but never kept in memory."""
+"""The base64 size of a stored file is divided by this number before it counts toward a window's
+size in bytes. Files count less than text because they are sent, but never kept in memory."""
 
 _json = msgspec.json.Encoder()
 
@@ -51,77 +54,87 @@ _LINKING = frozenset({CALL, RESULT, CALL_AND_RESULT, REASONING, PROVIDER_SUMMARY
 
 
 class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
-    """One item of a window. Create items with functions such as `live_item`: they set the derived
-    fields. Items are compared by identity.
+    """One element of a window: a message, a summary, or other content that is sent to the model.
 
-    Each kind is a final class. Test for it with `type(item) is MessageItem`: `isinstance` is slow
-    for a struct of another class."""
+    Create items with functions such as `live_item`, which set the derived fields. Items are
+    compared by identity. Each kind of item is a final class. Test for a kind with
+    `type(item) is MessageItem`, because `isinstance` is slow for a struct of another class.
+    """
 
     kind: ClassVar[int]
-    """The number of the class in replicated commands, so it must not change."""
+    """The number that identifies the item's class in replicated commands. It must never change."""
 
     seq: int
-    """The item's position in the history: the first message that it belongs to; 0 if none."""
+    """The sequence number of the first message that the item belongs to, or 0 if it belongs to no
+    message."""
     to_seq: int
-    """The last message that it belongs to. Only a summary belongs to several."""
+    """The sequence number of the last message that the item belongs to. It differs from `seq` only
+    for a summary."""
     role: str
     body: bytes
-    """The item's JSON object."""
+    """The item as a JSON message, with all edits applied."""
     tokens: int
     parts: tuple[PartInfo, ...]
     is_plain: bool
-    """Whether no part can link the item to another one."""
+    """Whether the item is free of parts that can tie it to other items: tool calls, tool results,
+    reasoning, and summaries written by a provider."""
     in_prefix_itself: bool
-    """Whether the item itself belongs to the pinned prefix, not only through its unit (W3). True
-    for a pinned message, a system message at the beginning or in a replacement, and the list."""
+    """Whether the item is protected from compaction in its own right, rather than by being paired
+    with a protected item (W3). True for pinned messages, leading system messages, summaries with a
+    system role, and the list of identifiers and notes."""
     file_weight: int
     """The bytes that the item's stored files add to the size of a window."""
 
     def is_message(self, seq: int) -> bool:
-        """Whether the item is message `seq`, or some of its parts."""
+        """Whether the item is the message with sequence number `seq`, or some parts of that
+        message."""
         return False
 
     def is_profile(self) -> bool:
+        """Whether the item contains the user's profile, which was recalled from other chats."""
         return False
 
     def is_question(self) -> bool:
-        """Whether the item is a message that a user has written, or the block before one."""
+        """Whether the item is a user message with more than tool results, or a block of recalled
+        messages, which counts as part of the question after it."""
         return False
 
     def unedited_body(self) -> bytes:
-        """The item's JSON object before any edit of its parts."""
+        """Return the item's JSON as it was before any of its parts were edited."""
         return self.body
 
     def active_parts(self) -> Iterable[tuple[int, PartInfo]]:
-        """The parts that are still in the item, with their positions."""
+        """Return (position, part) for each part that no edit has removed."""
         return enumerate(self.parts)
 
     def has_links(self) -> bool:
-        """Whether the item has a call or a result."""
+        """Whether the item contains a tool call or a tool result."""
         return not self.is_plain and any(
             part.kind in (CALL, RESULT, CALL_AND_RESULT) for _, part in self.active_parts()
         )
 
     def call_ids(self) -> set[str]:
-        """The ids of its calls."""
+        """Return the ids of the item's tool calls."""
         parts = self.active_parts()
         return {part.call_id for _, part in parts if part.kind in (CALL, CALL_AND_RESULT)}
 
     def is_answer(self) -> bool:
-        """Whether the last part that a model gets is no call, result or reasoning."""
+        """Whether the item ends like a final answer: the last part that a model reads is not a tool
+        call, a tool result, reasoning or a provider's summary."""
         kinds = [part.kind for _, part in self.active_parts() if not part.is_unseen()]
         return _LINKING.isdisjoint(kinds[-1:])
 
     def parts_json(self) -> bytes:
-        """The parts as they stand in `body`, without its metadata."""
+        """Return the bytes of `body` that contain the parts, for searching. The metadata is cut
+        off, so the result is not valid JSON."""
         return self.body.partition(b'"parts":')[2].partition(b'],"metadata":')[0]
 
     def is_reasoning_alone(self) -> bool:
-        """Whether a model gets nothing of the item but reasoning."""
+        """Whether reasoning is the only content of the item that a model reads."""
         return not self.is_plain and self._has_only(REASONING)
 
     def is_results_alone(self) -> bool:
-        """Whether a model gets nothing of the item but results."""
+        """Whether tool results are the only content of the item that a model reads."""
         return not self.is_plain and self._has_only(RESULT)
 
     def _has_only(self, kind: int) -> bool:
@@ -131,36 +144,43 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return True
 
     def is_blank(self) -> bool:
-        """Whether no part is left that a model gets. A window has no such items."""
+        """Whether the item contains nothing that a model would read. A window never contains a
+        blank item."""
         return all(part.is_unseen() for _, part in self.active_parts())
 
 
 @final
 class MessageItem(Item, frozen=True):
-    """Message `seq` of the history, with its edits."""
+    """A message of the history as it appears in a window, with the edits that were made to it."""
 
     kind: ClassVar[int] = 0
 
     original: bytes
-    """The JSON object as the history has it."""
+    """The message's JSON as it is stored in the history, without edits."""
     is_prompt: bool
-    """See `Info`."""
+    """Whether the message is part of the system prompt: a system message that precedes all messages
+    of other roles."""
     precedes: int
-    """See `Info`."""
+    """The sequence number of a question that arrived while the model was writing this answer, or 0.
+    The window puts the answer before that question."""
     pinned: bool
     skipped: tuple[int, ...] = ()
-    """Positions of parts that are left out."""
+    """The positions of the parts that were removed from the message."""
     cleared: tuple[int, ...] = ()
-    """Positions of parts whose result is replaced by a placeholder."""
+    """The positions of the tool results whose output was replaced by a placeholder."""
     counts: tuple[int, ...] | None = None
-    """Part costs from a recount, which replace the first ones."""
+    """The token count of each part if the message was counted again, for example for another model.
+    None if the original counts apply."""
     cuts: tuple[tuple[int, int], ...] = ()
-    """Positions of the parts that have lost their middle, each with the depth of its cut."""
+    """The truncated parts, as (position, depth). Truncation removes the middle of a part, and a
+    greater depth removes more."""
     stripped: tuple[int, ...] = ()
-    """Positions of parts whose media is replaced by a note."""
+    """The positions of the parts whose media was replaced by a note, or whose `<think>` tags were
+    removed."""
 
     def info(self) -> "Info":
-        """The `Info` from which `live_item` makes this item again. The item must be unchanged."""
+        """Return the `Info` from which `live_item` can rebuild this item. The item must be
+        unedited."""
         tokens = self.tokens + saved_tokens(self.parts)
         return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
 
@@ -174,16 +194,17 @@ class MessageItem(Item, frozen=True):
         return self.original
 
     def is_edited(self) -> bool:
-        """Whether the item is pinned or changed. If so, a record of the window stores its edits."""
+        """Whether the message is pinned or changed, so that a stored window must record its
+        edits."""
         return self.pinned or self.is_changed()
 
     def is_changed(self) -> bool:
-        """Whether the item has other parts or costs than the message in the history."""
+        """Whether the item's parts or token counts differ from the message in the history."""
         edits = self.skipped or self.cleared or self.cuts or self.stripped
         return bool(edits) or self.counts is not None
 
     def part_tokens(self, part: int) -> int:
-        """The cost of the part at this position, with its edits."""
+        """Return the token count of the part at this position, after its edits."""
         depth = next((depth for position, depth in self.cuts if position == part), 0)
         edits = part in self.cleared, depth, part in self.stripped
         return cost(self.parts[part], *edits)
@@ -199,7 +220,7 @@ class MessageItem(Item, frozen=True):
 
     def _has_only(self, kind: int) -> bool:
         if not self.skipped and (first := self.parts[0]).kind != kind and not first.blank:
-            return False  # The usual case. It halves the time to link a window.
+            return False  # This shortcut for the usual case halves the time of `link`.
         return Item._has_only(self, kind)
 
     def is_blank(self) -> bool:
@@ -209,7 +230,8 @@ class MessageItem(Item, frozen=True):
 
 
 def are_plain(parts: tuple[PartInfo, ...]) -> bool:
-    """Whether none of the parts can link its item to another one."""
+    """Whether the parts include no tool call, tool result, reasoning or provider's summary, which
+    could tie their message to other messages."""
     for part in parts:  # noqa: SIM110 - a loop costs half of any() here, on every append
         if part.kind in _LINKING:
             return False
@@ -217,40 +239,45 @@ def are_plain(parts: tuple[PartInfo, ...]) -> bool:
 
 
 class FileRef(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A file of a message. Its content is stored outside the message, once for each digest."""
+    """A reference to a file in a message. The file's content is stored outside the message, once
+    for each digest."""
 
     digest: bytes
     """The SHA-256 of the content: 32 bytes."""
     size_bytes: int
     media_type: str
-    """As the content or its message states it, so not to be trusted."""
+    """The MIME type that the content or its message declares. It is untrusted input."""
 
 
 class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Stored with a message's body, so that a window can be read back without parsing bodies.
-    `version` is the context's version after the last save of the message."""
+    """The facts about a message that are stored next to its JSON, so that a window can be loaded
+    without parsing the JSON."""
 
     role: str
     tokens: int
     parts: tuple[PartInfo, ...]
     version: int
+    """The context's version after the message was last saved."""
     is_prompt: bool = False
-    """Whether it is a system message before the first message of another role (W3)."""
+    """Whether the message is a system message that precedes all messages of other roles. Compaction
+    never removes such a message (W3)."""
     files: tuple[FileRef, ...] = ()
-    """The files that the body refers to, each once."""
+    """The distinct files that the message refers to."""
     opened_version: int = 0
-    """The version after its first save; 0 if it had only one."""
+    """The context's version after a streamed message was first saved. 0 if the message was saved
+    only once."""
     precedes: int = 0
-    """If a question arrived while the model wrote this answer, the seq of that question; else 0. A
-    window puts the answer before the question."""
+    """The sequence number of a question that arrived while the model was writing this answer, or 0.
+    A window puts the answer before that question."""
 
     @property
     def first_version(self) -> int:
+        """The context's version after the message was first saved."""
         return self.opened_version or self.version
 
 
 def timestamp(at_ms: int) -> str:
-    """RFC 3339 in UTC with milliseconds and `Z`. `at_ms` counts from the Unix epoch."""
+    """Format Unix milliseconds as RFC 3339 in UTC, such as `2026-01-31T12:00:00.000Z`."""
     second, millisecond = divmod(at_ms, 1000)
     return _second_text(second) + _MILLISECONDS[millisecond]
 
@@ -265,7 +292,8 @@ _MILLISECONDS = tuple(f".{millisecond:03d}Z" for millisecond in range(1000))
 
 
 def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> MessageItem:
-    """The item for an unchanged message."""
+    """Create the window item for an unedited message of the history. `body` is the message's
+    JSON."""
     parts, is_prompt = info.parts, info.is_prompt
     is_plain = are_plain(parts)
     shown, tokens = body, info.tokens
@@ -292,24 +320,25 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Messag
 
 
 def weigh_files(body: bytes) -> int:
-    """The `file_weight` of an item with this body."""
+    """Return the bytes that the stored files in a message's JSON add to the size of a window."""
     keys = file_keys([body])
     return inline_bytes(body, keys) // FILE_WEIGHT_DIVISOR if keys else 0
 
 
 def message_items(items: Iterable[Item]) -> list[MessageItem]:
-    """The items that are messages of the history, in order."""
+    """Return the items that are messages of the history, in order."""
     return [item for item in items if type(item) is MessageItem]
 
 
 def as_message(item: Item) -> MessageItem:
-    """The same item, for a caller that knows it to be a message."""
+    """Narrow the item's type to `MessageItem`. The caller must know that the item is a message."""
     assert type(item) is MessageItem
     return item
 
 
 def window_bytes(items: Iterable[Item]) -> int:
-    """What items add to the size of a window."""
+    """Return the bytes that the items add to the size of a window, including a share of their
+    files."""
     return sum([len(item.body) + item.file_weight for item in items])
 
 
@@ -325,11 +354,16 @@ def edited(
     bare_tokens: Sequence[int] = (),
     pinned: bool | None = None,
 ) -> MessageItem:
-    """A copy of the item with further edits: parts at `skipped` are left out, results at
-    `cleared` are replaced by a placeholder, parts at `stripped` lose their media, and `cuts` gives
-    parts a new depth, unless they have another edit. `counts`, `cut_tokens` and
-    `bare_tokens` are new costs by position. The result depends only on the message in the history
-    and the sum of all edits, not on their order, because a record stores only the sum."""
+    """Return a copy of the message with these edits added to its earlier edits.
+
+    Parts are given by position. The `skipped` parts are removed, the `cleared` tool results are
+    replaced by a placeholder, and the `stripped` parts lose their media. `cuts` sets the truncation
+    depth of parts that have no other edit. `counts`, `cut_tokens` and `bare_tokens` are new token
+    counts for every part.
+
+    The result depends only on the original message and the combined edits, not on their order,
+    because a stored window records only the combination.
+    """
     skip = tuple(sorted({*item.skipped, *skipped}))
     clear = tuple(sorted({*item.cleared, *cleared} - set(skip)))
     bare = tuple(sorted({*item.stripped, *stripped} - {*skip, *clear}))
@@ -343,8 +377,8 @@ def edited(
     if (skip, clear, cut, bare, new_counts, parts) == old:
         return replace(item, pinned=pin, in_prefix_itself=in_prefix)
     full = with_compressed(msgspec.json.decode(item.original), parts)
-    # A client's own token_count is spread completely over the parts. Only the server's count has an
-    # overhead.
+    # A `token_count` that a client supplied is spread completely over the parts. Only a count by
+    # the server includes an overhead.
     overhead = MESSAGE_OVERHEAD_TOKENS
     if new_counts is None:
         overhead = full["token_count"] - saved_tokens(parts) - sum(info.tokens for info in parts)
@@ -393,7 +427,8 @@ def recounted(
     cut_tokens: Sequence[tuple[int, ...]] = (),
     bare_tokens: Sequence[int] = (),
 ) -> tuple[PartInfo, ...]:
-    """The parts with new costs. The share of the output keeps its proportion."""
+    """Return the parts with new token counts. If a part contains both a tool call and its output,
+    the output keeps its share of the part's tokens."""
     return tuple(
         replace(
             part,
@@ -407,7 +442,8 @@ def recounted(
 
 
 def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = False) -> int:
-    """The cost of a part: unchanged, with its result cleared, cut, or without its media."""
+    """Return a part's token count after an edit: clearing its tool result, truncating it to
+    `depth`, or removing its media. Without an edit, returns the full count."""
     if depth:
         return part.cut_tokens[depth - 1]
     if is_cleared and part.kind != CALL_AND_RESULT:
@@ -419,7 +455,8 @@ def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = F
 def _with_cuts(
     full: dict[str, Any], depths: Mapping[int, int], infos: Sequence[PartInfo]
 ) -> dict[str, Any]:
-    """A message with its parts cut at these depths, by position."""
+    """Return the decoded message with parts truncated. `depths` maps a part's position to its
+    truncation depth."""
     if not depths:
         return full
     parts = list(full["parts"])

@@ -1,12 +1,12 @@
-"""Splits a message into the sentences that may become notes, and weighs them.
+"""Splits a message into the sentences that may become notes, and scores them.
 
     find_sentences({"type": "text", "text": "Hello! I am allergic to peanuts."}, "user")
     # ["I am allergic to peanuts."]
 
-A note is a sentence that a window keeps, word for word, of a message that has left it.
+A note is a sentence that a window keeps, word for word, after the sentence's message was removed.
 
-Invariants: no result depends on the version of Unicode; a sentence has no markup, and its
-further lines are indented; the time for a part is bounded.
+Invariants: no result depends on the version of Unicode; a sentence contains no markup, and its
+continuation lines are indented; the time to split a part is bounded.
 """
 
 import re
@@ -18,27 +18,33 @@ from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import TEXT, part_kind, without_thoughts
 
 ROLES = ("user", "assistant")
-"""Tools' outputs give identifiers instead."""
+"""The roles whose messages can become notes. From tool results, only identifiers are kept."""
 
 TEXT_CHARS_MAX = 16_384
-"""Of a longer text only the beginning counts."""
+"""Maximum number of characters at the beginning of a text part that are searched for sentences."""
 SENTENCE_CHARS_MAX, SENTENCE_WORDS_MIN = 500, 2
 SENTENCES_MAX = 100
-"""Maximum number of sentences that one part gives."""
+"""Maximum number of sentences that are taken from one message part."""
 
 WORD_WEIGHT = 1 << 16
-"""Of a word that no earlier message has. Weights are integers, so that replicas agree."""
+"""The score of a word that appears in no earlier message. Scores are integers, so that all replicas
+compute the same result."""
 WORD_BYTES = 4
-"""A shorter word counts less: in most languages it is there for the grammar."""
+"""The length in UTF-8 bytes from which a word gets its full score. A shorter word scores less,
+because in most languages it only serves the grammar."""
 QUESTION_DIVISOR = 4
-"""A question says little about its speaker, however new its words are."""
+"""The score of a question is divided by this number. A question reveals little about its speaker,
+however new its words are."""
 SENTENCE_TOKENS = 5
-"""Added to the cost of each sentence, so that a few rare words do not beat a statement."""
+"""Tokens that are added to a sentence's length when it is scored, so that a fragment with a few
+rare words does not outrank a full statement."""
 USER_WEIGHT = 1 << 20
-"""Added for a user's sentence, and more than any other has: a model can say its own again."""
+"""The bonus for a user's sentence. It exceeds any other score, so the user's sentences always
+outrank the model's, which the model can produce again."""
 
 _UNSPACED = "\u0e00-\u0eff\u3040-\u30ff\u3400-\u9fff"
-"""Thai, Lao, kana and Han, in which two characters count as a word."""
+"""The character ranges of scripts without spaces: Thai, Lao, kana and Han. In these scripts, two
+characters count as a word."""
 _WORD = re.compile(
     f"[{_UNSPACED}]{{1,2}}|[0-9A-Za-z\xc0-\u0dff\u0f00-\u1fff\uac00-\ud7af]+", re.ASCII
 )
@@ -49,14 +55,14 @@ _BREAK = re.compile(
       [\ \n]++ (?![a-z0-9]) | (?<=[a-z]\.) \n+""",
     re.ASCII | re.VERBOSE,
 )
-"""Between two sentences. In doubt they stay together, as behind `1.`, `e.g.`, `Prof.` or a line
-without a full stop: half a sentence may say the opposite."""
+"""Matches the gap between two sentences. Doubtful gaps do not match, such as after `1.`, `e.g.`,
+`Prof.` or a line without a full stop, because half a sentence may mean the opposite."""
 _QUESTION_MARKS = "?", "\uff1f", "\u061f"
 _THAI_QUESTION = re.compile(
     r"(?:ไหม|มั้ย|หรือ(?:เปล่า|ไม่|ยัง)?|เหรอ|อะไร|ไหน|ไง|ใคร|บ้าง|เท่าไ(?:หร่|ร)|เมื่อไ(?:หร่|ร))"
     r"(?:ดี)?\ ?(?:ครับ|คะ|ค่ะ|นะ|จ๊ะ)*$|ทำไม|อย่างไร|กี่"
 )
-"""Thai has no question mark, but these words."""
+"""Matches the words that mark a question in Thai, which has no question mark."""
 _NEGATION = re.compile(
     r"(?<![^\ \n(])(?:[Nn](?:o|ot|ever|icht|ie|iet|ão|on|unca|e)|[Kk]ein\w*|[Нн]е"
     r"|stopped|quit|off|sold|left|moved|broke|ended|divorced|cancell?ed|gave)"
@@ -65,11 +71,12 @@ _NEGATION = re.compile(
 )
 _FENCE = re.compile("```|~~~")
 _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
-"""A tag, or a special token of a chat template."""
+"""Matches a tag, or a special token of a chat template."""
 
 
 def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
-    """The sentences of a user's or a model's text, in order, without code and reasoning."""
+    """Return the sentences of a user's or a model's text part that can be kept as notes, in order.
+    Code blocks and reasoning are ignored."""
     if role not in ROLES or part_kind(part) != TEXT:
         return []
     text = without_thoughts(part["text"]).partition("<think>")[0]
@@ -77,25 +84,28 @@ def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
     prose = "\n".join([line.strip(" \t") for line in prose.splitlines()])
     found = [each.strip(" \n").replace("\n", "\n ") for each in _BREAK.split(prose)]
     if len(text) > TEXT_CHARS_MAX:
-        del found[-1:]  # The cut may have split it.
+        del found[-1:]  # The truncation may have split the last sentence.
     return list(filter(_may_be_note, found))[:SENTENCES_MAX]
 
 
 def count_sentences(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """`PartInfo.sentence_tokens`: the cost in a list of each of `find_sentences`, in one byte. 0
-    stands for a cost that a byte does not hold."""
+    """Count the tokens of a part's sentences, for `PartInfo.sentence_tokens`.
+
+    Returns one byte for each result of `find_sentences`, which is 0 if the count is above 255.
+    `count` returns the number of tokens in a string.
+    """
     costs = [count(f" {each}") for each in find_sentences(part, role)]
     return bytes([cost if cost < 256 else 0 for cost in costs])
 
 
 def words_in(sentences: Iterable[str]) -> set[bytes]:
-    """Their different words, with ASCII letters in lower case."""
+    """Return the distinct words of the sentences as UTF-8, with ASCII letters in lower case."""
     return {word.encode().lower() for each in sentences for word in _WORD.findall(each)}
 
 
 def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) -> int:
-    """How much a sentence is worth for each of its tokens: by its new words. `earlier` has, for
-    each word, the number of earlier messages with it."""
+    """Score how much a sentence is worth keeping, by its new words per token. `earlier` maps each
+    word to the number of earlier messages that contain it."""
     novelty = sum(
         WORD_WEIGHT * min(len(word), WORD_BYTES) // (WORD_BYTES * (1 + earlier[word]))
         for word in words_in([sentence])
@@ -107,7 +117,9 @@ def note_weight(sentence: str, role: str, tokens: int, earlier: Counter[bytes]) 
 
 
 def may_retract(sentence: str) -> bool:
-    """Whether it denies something in one of a dozen languages, or ends it in English."""
+    """Whether the sentence may take back an earlier statement. That is assumed if it is not a
+    question, and contains a negation in one of a dozen languages or an English word such as
+    "cancelled"."""
     return bool(_NEGATION.search(sentence)) and not _is_question(sentence)
 
 

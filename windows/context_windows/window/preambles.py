@@ -1,4 +1,4 @@
-"""The preamble of a window: its `instructions` and `tools`, which a model reads first."""
+"""The preamble of a window: the `instructions` and `tools` that precede the messages."""
 
 from hashlib import blake2b
 
@@ -8,17 +8,19 @@ from context_windows.errors import BudgetTooSmallError
 
 
 class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What the two settings cost with one tokenizer, in tokens."""
+    """The token counts of a window's instructions and tool definitions, for one tokenizer."""
 
     instructions: int = 0
     tools: int = 0
     deferred: int = 0
-    """What the tools cost more in a format that cannot defer their loading."""
+    """The additional tokens that the tools cost in a request format that cannot defer loading
+    them."""
     deferred_in: str = ""
-    """The format that can."""
+    """The request format that can defer loading these tools. Empty if no tool is deferred."""
 
     def sent_in(self, format: str) -> "Sizes":
-        """The sizes in a request of this format."""
+        """Return the token counts for a request in this format, including any tools that the format
+        cannot defer."""
         if not self.deferred or format in (self.deferred_in, "parts"):
             return self
         return Sizes(self.instructions, self.tools + self.deferred)
@@ -29,23 +31,26 @@ class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 Overridden = tuple[bytes | None, bytes | None]
-"""A context's own instructions and tools, each while a call has put another value in force."""
+"""A context's own instructions and tools, saved while the settings of a single call override them.
+A value is None if that setting is not overridden."""
 
 
 class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Both settings as JSON, as the client gave them. No bytes: the setting is absent."""
+    """The instructions and tool definitions that precede a window's messages. Each is JSON as the
+    client sent it, or empty if it is not set."""
 
     instructions: bytes = b""
     tools: bytes = b""
     sizes: Sizes = Sizes()
-    """By the context's tokenizer. A policy has its own in `Policy.sizes`."""
+    """The token counts with the context's tokenizer. A named policy keeps its counts in
+    `Policy.sizes` instead."""
     overridden: Overridden = (None, None)
 
     def __bool__(self) -> bool:
         return bool(self.instructions or self.tools)
 
     def digest(self) -> bytes:
-        """A hash of the settings, without their sizes. Empty if there are none."""
+        """Return a hash of the instructions and tools, or no bytes if neither is set."""
         if not self:
             return b""
         return blake2b(b"%b\n%b" % (self.instructions, self.tools), digest_size=16).digest()
@@ -53,8 +58,12 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def with_settings(
         self, instructions: bytes | None, tools: bytes | None, *, is_override: bool
     ) -> "Preamble":
-        """The preamble after a request, without sizes. A setting that it omits has the context's
-        own value. An override remembers the own values that it replaces."""
+        """Return the preamble that results from a request's instructions and tools, without token
+        counts.
+
+        A setting that is None reverts to the context's own value. With `is_override`, the new
+        values are temporary, and the context's own values are saved in `overridden`.
+        """
         values, overridden = list[bytes](), list[bytes | None]()
         present = self.instructions, self.tools
         for value, saved, given in zip(
@@ -66,7 +75,8 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))
 
     def over(self, policy: "Preamble") -> "Preamble":
-        """These settings, and those of the policy where they are absent."""
+        """Return this preamble, with missing instructions or tools filled in from the policy's
+        preamble."""
         instructions = self if self.instructions else policy
         tools = self if self.tools else policy
         sizes = msgspec.structs.replace(tools.sizes, instructions=instructions.sizes.instructions)
@@ -77,7 +87,7 @@ NO_PREAMBLE = Preamble()
 
 
 def check_room(sizes: Sizes, token_budget: int) -> None:
-    """Raises `BudgetTooSmallError` if a preamble leaves no room for messages."""
+    """Raise `BudgetTooSmallError` if the instructions and tools leave no tokens for messages."""
     if sizes.tokens >= token_budget:
         raise BudgetTooSmallError(
             f"The instructions ({sizes.instructions} tokens) and tools ({sizes.tools} tokens) leave"

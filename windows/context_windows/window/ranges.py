@@ -1,16 +1,16 @@
-"""Ranges of messages, and their union and difference."""
+"""Ranges of message sequence numbers, with their union and difference."""
 
 from collections.abc import Iterable, Sequence
 
 Range = tuple[int, int]
-"""A first and a last seq, both included."""
+"""The sequence numbers of the first and the last message of a range, both inclusive."""
 
 
 def merged(ranges: Iterable[Range]) -> list[Range]:
-    """The same messages as ascending ranges that do not touch."""
+    """Return the union of the ranges, as ascending ranges that neither overlap nor touch."""
     joined: list[Range] = []
     for first, last in sorted(ranges):
-        first = max(first, 1)  # the summary of no message covers [0, 0]
+        first = max(first, 1)  # A summary that replaces no message covers [0, 0].
         if joined and first <= joined[-1][1] + 1:
             joined[-1] = joined[-1][0], max(last, joined[-1][1])
         elif first <= last:
@@ -19,7 +19,8 @@ def merged(ranges: Iterable[Range]) -> list[Range]:
 
 
 def without(ranges: Sequence[Range], others: Sequence[Range]) -> list[Range]:
-    """The messages of `ranges` that are not in `others`; both as `merged` returns them."""
+    """Return the messages of `ranges` that are not in `others`. Both arguments must be ascending
+    and disjoint, as `merged` returns them."""
     rest: list[Range] = []
     position = 0
     for first, last in ranges:

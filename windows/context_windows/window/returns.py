@@ -1,10 +1,12 @@
-"""Brings a unit back to a window that it has left, for a pin or for a late result.
+"""Puts evicted messages back into a window, when one is pinned or a late tool result needs its
+call.
 
     for call_id in missing_calls(window, [message]):
         unit = unit_items(messages_around_the_call, call_seq, call_id)
         items = with_unit_items(window.items, unit)
 
-Invariant: a returned call has its result or a marker (W2).
+A message returns with its whole unit: its tool calls, their results and its reasoning. Invariant:
+every restored call has its result, or a marker in place of the result (W2).
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,27 +19,28 @@ from context_windows.window.units import Unit, is_undisturbed, link
 from context_windows.window.window import Window, joined
 
 UNIT_REACH = 256
-"""Messages before and after a message that are searched for its calls and results."""
+"""How many messages before and after a restored message are searched for the tool calls and results
+that belong to it."""
 
 CALL_REACH = 1_000
-"""Number of the newest messages in which the call of a late result is searched."""
+"""How many of the newest messages are searched for the tool call that a late result answers."""
 
 
 CALLS_MAX = 16
-"""Maximum number of calls that one append brings back. The results of others stay in the history
-only."""
+"""Maximum number of evicted tool calls that one append restores to the window. The results of any
+further calls are stored only in the history."""
 
 
 class HasParts(Protocol):
-    """An item, or a message that is about to become one."""
+    """Anything with message parts: a window item, or a message that is about to be appended."""
 
     @property
     def parts(self) -> tuple[PartInfo, ...]: ...
 
 
 def missing_calls(window: Window, messages: Sequence[HasParts]) -> list[str]:
-    """The ids of results in `messages` for which neither the window nor an earlier
-    message has a call."""
+    """Return the call ids of the tool results in `messages` whose call is neither in the window nor
+    earlier in `messages`."""
     for message in messages:
         for part in message.parts:
             if part.kind == RESULT:
@@ -65,8 +68,12 @@ def _missing_calls(window: Window, messages: Sequence[HasParts]) -> list[str]:
 
 
 def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[MessageItem]:
-    """The unit that holds message `seq`, or only its call `call_id`, in window order. `around` is
-    the history around it. A message with several results may hold several units."""
+    """Return message `seq` and the messages that must stay with it, in window order.
+
+    `around` is the part of the history around that message. A message with several tool results may
+    belong to several units (groups of calls and results), and all are returned. With `call_id`,
+    only the unit of that tool call is returned.
+    """
     items = joined(around).items
     wanted: dict[int, Unit] = {}
     for item, unit in zip(items, link(items).unit_of, strict=True):
@@ -81,20 +88,24 @@ def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[Mess
 def with_unit_items(
     items: Sequence[Item], unit: Sequence[MessageItem], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """The items with a unit at its position in the history. It replaces the parts that are still in
-    the window. None if other messages use the ids of its calls."""
+    """Return the window's items with the messages `unit` restored at their position in the history.
+
+    Any parts of those messages that are still in the window are replaced. The message `pinned_seq`
+    becomes pinned. Returns None if other messages in the window use the same tool call ids.
+    """
     if not unit:
         return list(items)
     pinned = {pinned_seq, *(item.seq for item in message_items(items) if item.pinned)}
     scratch = Window()
     scratch.replace_items(edited(item, pinned=item.seq in pinned) for item in unit)
-    # Waiting calls never leave the window, so the calls of this unit no longer wait.
+    # A call that waits for its result is never evicted, so the calls of this unit have stopped
+    # waiting.
     scratch.end_waiting()
     block = scratch.items
     replaced = _find_positions(items, block)
     rest = [item for index, item in enumerate(items) if index not in replaced]
     first = min(item.seq for item in block)
-    # Between two units, so that no result is separated from its call.
+    # Insert between two units, so that no tool result is separated from its call.
     starts = (unit.positions[0] for unit in link(rest).units)
     later = (
         index for index in starts if type(rest[index]) is not MarkerItem and rest[index].seq > first
@@ -105,8 +116,8 @@ def with_unit_items(
 
 
 def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
-    """The positions of those parts of `block` that are still in the window, and of the markers for
-    their missing results."""
+    """Return the positions of the items that the restored messages `block` supersede: items with
+    parts of the same messages, and the markers for their missing tool results."""
     parts = {
         (item.seq, part)
         for item in block

@@ -1,5 +1,8 @@
-"""The items of a window that are not messages of the history: summaries, markers for missing
-results, blocks of recalled messages, and the list of identifiers and notes."""
+"""The window items that are not messages of the history.
+
+These are summaries, markers for missing tool results, blocks of recalled messages, and the list of
+identifiers and notes.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar, final
@@ -18,28 +21,32 @@ from context_windows.window.items import (
 from context_windows.window.list_entries import ListEntry, list_text, list_tokens
 
 Sources = tuple[tuple[str, tuple[int, ...]], ...]
-"""The ids of other contexts, each with ascending seqs of its messages."""
+"""References to messages of other contexts: pairs of a context id and ascending sequence
+numbers."""
 
 MARKER_TOKENS = 64
-"""The cost of a marker with its message overhead (measured with the same ids: at most
-54 + 4)."""
+"""The tokens of the placeholder for a missing tool result, including the overhead of a message.
+Measured with the same call ids as `PLACEHOLDER_TOKENS`, it costs at most 54 + 4."""
 
 _json = msgspec.json.Encoder()
 
 
 @final
 class SummaryItem(Item, frozen=True):
-    """An item that a rewrite put in place of the messages from `seq` to `to_seq`."""
+    """A summary, or any other message that replaces the messages from `seq` to `to_seq` in a
+    window."""
 
     kind: ClassVar[int] = 1
 
     origin: tuple[int, int]
-    """The version of its rewrite, and its position in the replacement."""
+    """The context's version at which the summary was inserted, and the summary's position among the
+    messages that were inserted together."""
 
 
 @final
 class MarkerItem(Item, frozen=True):
-    """The replacement for a result that never came. It belongs to the message with the call."""
+    """A placeholder for a tool result that never arrived. Its `seq` is the sequence number of the
+    message with the call."""
 
     kind: ClassVar[int] = 2
 
@@ -48,17 +55,21 @@ class MarkerItem(Item, frozen=True):
 
 @final
 class RecalledItem(Item, frozen=True):
-    """A block that quotes earlier messages; see `blocks`. It belongs to the question that follows
-    it. A block with the user's profile serves all questions, so its `seq` is 0."""
+    """A block: a user message that quotes earlier messages which a search has recalled.
+
+    Its `seq` is the sequence number of the question that follows it. A block with the user's
+    profile serves all questions, so its `seq` is 0. See also the module `blocks`.
+    """
 
     kind: ClassVar[int] = 3
 
     quoted: tuple[tuple[int, int], ...]
-    """The messages that it quotes from its own context, as ascending ranges."""
+    """The quoted messages of this context, as ascending ranges of sequence numbers."""
     origin: tuple[int, int]
-    """The version of its append, and 1 for a profile or else 0."""
+    """The context's version at which the block was added, and then 1 for a user's profile or 0 for
+    any other block."""
     sources: Sources
-    """The messages that it quotes from other contexts."""
+    """The quoted messages of other contexts."""
 
     def is_profile(self) -> bool:
         return not self.seq
@@ -69,8 +80,11 @@ class RecalledItem(Item, frozen=True):
 
 @final
 class ListItem(Item, frozen=True):
-    """The list of what remains of messages that have left; see `list_entries`. It belongs to no
-    message, and counts with the pinned prefix."""
+    """The user message that lists the identifiers and notes kept from removed messages.
+
+    The list has no sequence number, and its tokens count with the system and pinned messages. The
+    module `list_entries` shows its text.
+    """
 
     kind: ClassVar[int] = 4
 
@@ -78,15 +92,15 @@ class ListItem(Item, frozen=True):
 
 
 def own_body(role: str, part: Mapping[str, Any], metadata: Mapping[str, Any], tokens: int) -> bytes:
-    """The JSON of an item that the store has written itself. It has no seq."""
+    """Encode the JSON of a one-part message that the store generates. Its `seq` is null."""
     return _json.encode(
         {"seq": None, "role": role, "parts": [part], "metadata": metadata, "token_count": tokens}
     )
 
 
 def marker_item(call_seq: int, call_id: str) -> MarkerItem:
-    """The replacement for the missing result of the call `call_id` in message `call_seq`. Providers
-    refuse a call without a result (W2)."""
+    """Create the placeholder for the missing result of the tool call `call_id` in message
+    `call_seq`. Providers reject a call without a result (W2)."""
     part = marker_part(call_id)
     info = PartInfo(RESULT, part["type"], MARKER_TOKENS - MESSAGE_OVERHEAD_TOKENS, call_id)
     body = own_body("tool", part, {"marker": True}, MARKER_TOKENS)
@@ -97,7 +111,7 @@ def marker_item(call_seq: int, call_id: str) -> MarkerItem:
 
 
 def list_item(entries: tuple[ListEntry, ...]) -> ListItem:
-    """The item with these entries."""
+    """Create the window item that lists these identifiers and notes."""
     kinds = {"notes" if each.is_note else "identifiers" for each in entries if each.is_shown}
     text, tokens = list_text(entries), list_tokens(entries)
     metadata = dict.fromkeys(sorted(kinds), True)
@@ -110,7 +124,7 @@ def list_item(entries: tuple[ListEntry, ...]) -> ListItem:
 
 
 def list_entries(items: Iterable[Item]) -> list[ListEntry]:
-    """The entries of the list among these items; none if there is no list."""
+    """Return the identifiers and notes that a window lists, or an empty list if it has none."""
     return [entry for item in items if type(item) is ListItem for entry in item.entries]
 
 
@@ -122,8 +136,13 @@ def summary_item(
     parts: tuple[PartInfo, ...],
     origin: tuple[int, int],
 ) -> SummaryItem:
-    """An item that a rewrite puts in place of the messages `covers` (inclusive; (0, 0) for none).
-    `origin` is the version of the rewrite and the position in the replacement."""
+    """Create a summary that replaces the inclusive range of messages `covers`, or no message for
+    (0, 0).
+
+    `prepared_fields` is the rest of the summary's JSON object, with the closing brace. `origin` is
+    the context's new version and the summary's position among the messages that are inserted
+    together.
+    """
     body = b'{"seq":null,"covers":[%d,%d],%b}' % (*covers, prepared_fields)
     return stored_summary(covers, body, role, tokens, parts, origin)
 
@@ -136,7 +155,7 @@ def stored_summary(
     parts: tuple[PartInfo, ...],
     origin: tuple[int, int],
 ) -> SummaryItem:
-    """The item for a summary in a record."""
+    """Create a summary item from its complete JSON, such as when a stored window is loaded."""
     return SummaryItem(
         *covers, role, body, tokens, parts,
         is_plain=are_plain(parts), in_prefix_itself=role in SYSTEM_ROLES,
@@ -152,7 +171,8 @@ def stored_block(
     origin: tuple[int, int],
     sources: Sources,
 ) -> RecalledItem:
-    """The item for the block of the question `seq`."""
+    """Create the item for a block of recalled messages from its complete JSON. `seq` is the
+    sequence number of the question that follows the block."""
     parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
     return RecalledItem(
         seq, seq, "user", body, tokens, parts,
@@ -162,7 +182,8 @@ def stored_block(
 
 
 def recounted_summary(item: SummaryItem | RecalledItem, counts: tuple[int, ...]) -> Item:
-    """A summary or a block with new part costs."""
+    """Return a copy of a summary or a block of recalled messages, with new token counts for its
+    parts."""
     tokens = MESSAGE_OVERHEAD_TOKENS + sum(counts) if any(counts) else 0
     body = _json.encode({**msgspec.json.decode(item.body), "token_count": tokens})
     if type(item) is RecalledItem:

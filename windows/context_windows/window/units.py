@@ -1,13 +1,16 @@
-"""Units and turns: the items of a window that belong together.
+"""Groups the items of a window into units and turns, and finds the units that must not be evicted.
 
-A unit is a message with all that must stay with it: the results of its calls, and the reasoning
-that led to them. A turn is a user message and everything up to the next one. docs/design/windows.md
-("Calls and results") has the rules for special cases. Invariants: each item is in exactly one unit;
-`link` leaves the same calls open as joining the items one by one.
+A unit is a message with everything that must stay with it: the results of its tool calls, and the
+reasoning that led to them. A turn is a user message and everything up to the next user message.
+docs/design/windows.md ("Calls and results") gives the rules for special cases.
 
-A provider's own summary (Claude's `compaction` block, OpenAI's `compaction` item) stands for all
-that came before it, and the provider ignores those messages. So they cost nothing any more, and the
-newest summary is in the floor. They stay until the next eviction: a request goes back as it came.
+Invariants: each item is in exactly one unit; `link` finds the same unanswered calls as adding the
+items one by one with `Window.join`.
+
+A provider's own summary (Claude's `compaction` block, OpenAI's `compaction` item) replaces all
+earlier messages, which the provider then ignores. Those messages therefore count as 0 tokens, and
+the newest such summary is never evicted. The messages stay in the window until the next eviction,
+so that a request is returned as it was received.
 """
 
 from collections.abc import Sequence
@@ -26,16 +29,20 @@ from context_windows.window.synthetic_items import (
 
 
 class UnitTotals(msgspec.Struct, eq=False):
-    """The totals of a unit that may still grow, shared by its open calls and its reasoning. `into`
-    is the bond that absorbed this one."""
+    """The running totals of a unit (items that stay together) that later items may still join.
+
+    The unit's unanswered tool calls and pending reasoning share this object. Merged units form a
+    union-find tree.
+    """
 
     tokens: int
     count: int
     in_prefix: bool
     into: "UnitTotals | None" = None
+    """The totals that these totals were merged into, or None if this object is the root."""
 
     def root(self) -> "UnitTotals":
-        """The bond that now has the totals of the whole unit."""
+        """Follow all merges, and return the object that holds the totals of the whole unit."""
         unit_totals = self
         while unit_totals.into is not None:
             if unit_totals.into.into is not None:
@@ -45,31 +52,33 @@ class UnitTotals(msgspec.Struct, eq=False):
 
 
 class OpenCall(msgspec.Struct, eq=False):
-    """A call without a result."""
+    """A tool call in a window that has no result yet."""
 
     item: Item
     call_id: str
     part: int
-    """The position of the call's part in the item."""
+    """The position of the tool call among the parts of `item`."""
     number: int
-    """The position among all calls, in window order."""
+    """The position of this call among all tool calls of the window."""
     unit_totals: UnitTotals
     marker: MarkerItem | None = None
-    """The item that replaces the result, once the call has stopped waiting."""
+    """The placeholder for the missing result. None while the call is still waiting for its
+    result."""
 
 
 OpenCalls = dict[str, list[OpenCall]]
-"""Calls without a result by call id, oldest first. Those without a marker are newer than those with
-one."""
+"""The tool calls without a result, by call id, oldest first. For each id, the calls that already
+have a placeholder result precede the calls that are still waiting."""
 
 
 def take_call(part: PartInfo, open_calls: OpenCalls, item: Item) -> OpenCall | None:
-    """Remove the call that a part of `item` answers from `open_calls` and return it: the latest
-    with the part's id. None if the part answers no call.
+    """Find the tool call that a part of `item` answers, remove it from `open_calls` and return it.
 
-    A UI part continues a call that still waits. It does not answer a call with a marker: it has its
-    own call, whose id may be in use again. Neither does a part of a summary, because summaries stay
-    as they were given.
+    The match is the latest open call with the part's id. Returns None if the part answers no call.
+
+    A call that already has a marker (a placeholder result) is not answered by two kinds of parts.
+    An AI SDK tool part contains a call itself, which may be a new call that reuses the id. A part
+    of a summary cannot move to the marker's position, because summaries are never edited.
     """
     kind = part.kind
     if kind != RESULT and kind != CALL_AND_RESULT:
@@ -86,8 +95,8 @@ def take_call(part: PartInfo, open_calls: OpenCalls, item: Item) -> OpenCall | N
 
 
 def take_waiting(call_id: str, open_calls: OpenCalls) -> OpenCall | None:
-    """The latest call with this id and without a marker. It stays in `open_calls`. None if there is
-    none."""
+    """Return the latest tool call with this id that still waits for its result, or None. The call
+    is not removed from `open_calls`."""
     for call in reversed(open_calls.get(call_id, ())):
         if call.marker is None:
             return call
@@ -95,67 +104,76 @@ def take_waiting(call_id: str, open_calls: OpenCalls) -> OpenCall | None:
 
 
 def waiting_calls(open_calls: OpenCalls) -> list[OpenCall]:
-    """The calls without a marker."""
+    """Return the tool calls that still wait for their result, and so have no placeholder result."""
     return [call for calls in open_calls.values() for call in calls if call.marker is None]
 
 
 def opens_call(part: PartInfo) -> bool:
-    """Whether the part is a call that needs a result."""
+    """Whether the part is a tool call that still needs a result."""
     return part.kind == CALL or (part.kind == CALL_AND_RESULT and not part.ended)
 
 
 class Unit(msgspec.Struct, eq=False):
-    """A message with everything that it is paired with."""
+    """A group of items that are kept or evicted together: a message, the results of its tool calls,
+    and the reasoning that led to it."""
 
     positions: list[int]
-    """Positions in the window, ascending."""
+    """The positions of the unit's items in the window, ascending."""
     tokens: int
     in_prefix: bool
+    """Whether the unit is in the pinned prefix: it contains, for example, a leading system message
+    or a pinned message."""
     summary: bool
+    """Whether the unit's first item is a summary."""
     waiting: bool = False
+    """Whether a tool call in the unit still waits for its result."""
     turn: int = 0
-    """From 0."""
+    """The number of the turn in which the unit begins. Each user message starts a turn, and
+    whatever precedes the first user message is turn 0."""
     floor: bool = False
-    """Whether the unit always stays in the window."""
+    """Whether the unit must never be evicted."""
 
 
 class PlacedResult(msgspec.Struct, frozen=True, eq=False):
-    """The last result with its id so far."""
+    """The location of a tool result and of its call in a window."""
 
     caller: int
-    """The position of the call's item."""
+    """The position of the item that contains the tool call."""
     position: int
-    """The position of the result's item."""
+    """The position of the item that contains the tool result."""
     part: int
-    """The position of the result's part in its item."""
+    """The position of the tool result among the parts of its item."""
     earlier: "PlacedResult | None" = None
-    """The result of the same call before this one."""
+    """The previous result of the same tool call, or None if this result is the first."""
 
 
 class Links(msgspec.Struct, eq=False):
-    """The links between the items of a window."""
+    """The result of `link`: how a window's tool calls, tool results and reasoning belong
+    together."""
 
     units: list[Unit]
-    """In the order of their first items."""
+    """The groups of items that stay together, ordered by their first item."""
     unit_of: list[Unit]
-    """The unit of the item at each position."""
+    """For each position in the window, the unit (group of items) that contains that item."""
     open_calls: OpenCalls
     pairs: list[tuple[int, int]]
-    """Positions of calls and of their results or markers."""
+    """The item positions of each tool call and of its result or placeholder result."""
     calls: int
-    """The number of calls."""
+    """The number of tool calls that needed a separate result, whether or not they have one."""
     pending_reasoning: dict[str, tuple[Item, UnitTotals]]
-    """By role, the reasoning that still waits for its message."""
+    """The reasoning items that no message of the same role has followed yet, by role."""
     results: dict[str, PlacedResult]
-    """By call id."""
+    """The latest result of each tool call, by call id."""
     repeats: list[PlacedResult]
-    """Results of calls that already had one."""
+    """The tool results whose call already had an earlier result."""
     orphans: list[tuple[int, int]]
-    """Results without a call, as positions of items and parts. A window has none."""
+    """The tool results without a call, as (item position, part position). A valid window has
+    none."""
 
 
 def link(items: Sequence[Item]) -> Links:
-    """Pair results with calls, and reasoning with its message, in one pass over the items."""
+    """Group items into units that must stay together, in one pass. Each tool result is paired with
+    its call, and reasoning is paired with the next message of the same role."""
     units: list[Unit] = []
     unit_of: list[Unit] = []
     positions: dict[int, int] = {}
@@ -215,8 +233,8 @@ def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) ->
 
 
 def _merge(left: int, right: int, unit_of: list[Unit]) -> None:
-    """Merge the units at two positions; the smaller one becomes empty. The first of `positions`
-    stays the lowest. `_finish` sorts the others."""
+    """Merge the units of the items at two positions, leaving the smaller unit empty. The lowest
+    position stays first in `positions`, and `_finish` sorts the rest."""
     larger, smaller = unit_of[left], unit_of[right]
     if larger is smaller:
         return
@@ -237,7 +255,8 @@ def _merge(left: int, right: int, unit_of: list[Unit]) -> None:
 def _finish(
     items: Sequence[Item], links: Links, positions: dict[int, int], reasoning: dict[str, int]
 ) -> None:
-    """Complete the units, and create bonds for those that may still grow."""
+    """Merge each tool call's unit with its result's unit, and sort the units. Then create running
+    totals for the units that later items may still join."""
     unit_of = links.unit_of
     for caller, result in links.pairs:
         _merge(caller, result, unit_of)
@@ -269,7 +288,8 @@ def _unit_totals(unit: Unit, totals_by_unit: dict[int, UnitTotals]) -> UnitTotal
 
 
 def is_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> bool:
-    """Whether the items that are in both lists have the same pairs in both."""
+    """Whether every item that is in both lists is paired with the same tool calls and results in
+    both."""
     stays = {id(item) for item in old} & {id(item) for item in new}
     return _pairs(old, stays) == _pairs(new, stays)
 
@@ -283,27 +303,32 @@ def _pairs(items: Sequence[Item], among: set[int]) -> set[frozenset[int]]:
 
 
 class Analysis(msgspec.Struct, eq=False):
-    """The units of a window, prepared for eviction."""
+    """A window's units (groups of items that stay together), marked with their turn and with
+    whether they may be evicted."""
 
     units: list[Unit]
     unit_of: list[Unit]
+    """For each position in the window, the unit that contains that item."""
     last_turn: int
     last_user: Unit | None
-    """The unit of the question: the last user message, or the last summary in its place."""
+    """The unit of the last user message. If the window has no user message, the unit of the last
+    summary with the user role, or else None."""
     newest: list[Unit]
-    """The units of the newest message. It has several if late results moved to their calls."""
+    """The units that contain the newest message. There are several if the message's late tool
+    results were moved to their calls."""
     first: list[Unit]
-    """The units that the strategy adds to the floor, such as those of `keep_first`."""
+    """The units that the strategy protects from eviction, such as the first messages with
+    `keep_first`."""
     counted: int
-    """The number of messages that a `limit` counts: all except the pinned prefix, `first` and the
-    last user message."""
+    """The number of items that count toward a strategy's `limit`: all except the pinned prefix
+    (system and pinned messages), the units in `first` and the last user message."""
     kept: list[Unit] = []
-    """The units that `keep` has added to `first`."""
+    """The units that the method `keep` has protected from eviction. They are also in `first`."""
     whole_calls: set[str] = set()
-    """The ids of calls whose results are not cut."""
+    """The ids of the tool calls whose results must not be truncated."""
 
     def keep(self, unit: Unit) -> None:
-        """Add a unit to the floor."""
+        """Protect a unit from eviction, and stop counting it toward the strategy's `limit`."""
         if unit.floor and (unit.in_prefix or unit.waiting or unit in (*self.newest, *self.first)):
             return
         self.counted -= len(unit.positions)
@@ -315,8 +340,12 @@ class Analysis(msgspec.Struct, eq=False):
 
 
 def analyse(items: Sequence[Item], keep_first: int = 0) -> Analysis:
-    """Find the turns and the floor. If `keep_first` is not 0, the floor includes the first user
-    message, and the first `keep_first` messages that are not system messages."""
+    """Group a window's items into units and turns, and mark the floor: the units that are never
+    evicted.
+
+    If `keep_first` is not 0, the floor also includes the first user message, and the first
+    `keep_first` messages that are not system messages.
+    """
     links = link(items)
     last_turn, last_user = _number_turns(items, links.unit_of)
     newest = _newest_units(items, links.unit_of)
@@ -354,8 +383,12 @@ def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
 
 
 def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
-    """The positions of the item and of the part with the newest summary of a provider. A summary
-    that costs nothing is skipped: either the model does not get it, or a newer one replaces it."""
+    """Return the item position and part position of the newest summary that a provider wrote, or
+    None.
+
+    A summary of 0 tokens is ignored, because it is not sent to this model or a newer summary
+    replaces it.
+    """
     for position in range(len(items) - 1, -1, -1):
         if not items[position].is_plain:
             for part, info in reversed(list(items[position].active_parts())):
@@ -365,8 +398,12 @@ def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
 
 
 def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, Unit | None]:
-    """Number the units by turn. A turn starts at a user message that is not only results and is not
-    inside an earlier unit. Returns the last turn and the unit of the question."""
+    """Set the `turn` of every unit. Returns the last turn's number and the unit of the last user
+    message, or of the last user-role summary if there is no user message.
+
+    A turn starts at a user message that contains more than tool results, and is not inside an
+    earlier unit.
+    """
     turn = 0
     reach = -1
     last_user: Unit | None = None
@@ -388,7 +425,7 @@ def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, 
 
 
 def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
-    """The units of the items with the highest `to_seq`, in window order."""
+    """Return the units that contain the newest message (the highest `to_seq`), in window order."""
     newest_seq = max([item.to_seq for item in items if type(item) is not MarkerItem], default=-1)
     found: dict[int, Unit] = {}
     for position, item in enumerate(items):
@@ -398,8 +435,12 @@ def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
 
 
 def discounted(items: Sequence[Item]) -> list[Item] | None:
-    """The items, with no cost for what stands before a provider's summary. The pinned prefix keeps
-    its cost, and so does a unit that goes on behind the summary. None if no cost changes."""
+    """Return the items with a token count of 0 for everything before a provider's summary, which
+    the provider ignores. Returns None if no count changes.
+
+    System and pinned messages keep their counts. So do tool calls that still wait for a result, or
+    whose result comes after the summary.
+    """
     found = find_provider_summary(items)
     if found is None:
         return None
@@ -414,7 +455,7 @@ def discounted(items: Sequence[Item]) -> list[Item] | None:
 
 
 def _without_cost(item: Item, parts: int) -> Item:
-    """The item with no cost for its first parts."""
+    """Return the item with a token count of 0 for its first `parts` parts."""
     if not any(part.tokens for part in item.parts[:parts]):
         return item
     counts = (*[0] * parts, *[part.tokens for part in item.parts[parts:]])

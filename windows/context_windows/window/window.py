@@ -1,18 +1,19 @@
-"""The window of a context: an ordered list of items, their cost, and the calls without a result.
+"""The window of a context: an ordered list of items, their totals, and the unanswered tool calls.
 
-`units` defines what belongs together; this module keeps the totals when an item joins at the end.
-The cost of joining does not depend on the length of the history. Invariants:
+The module `units` defines which items belong together. This module updates the totals as items are
+appended, in a time that does not depend on the length of the history. Invariants:
 
-- Every result stands after its call.
+- Every tool result comes after its call.
 - `tokens` and `prefix_tokens` are the sums over the items.
-- Everything except the stable mark follows from the items, so a window that is read back equals the
-  stored one (W5).
-- Between rewrites the list only grows at its end (W4).
-- A window with an unloaded prefix behaves as the whole one. `items` loads it.
+- Everything except the end of the stable prefix (`mark_stable`) follows from the items, so a window
+  that is loaded again equals the window that was stored (W5).
+- Between rewrites, such as compactions, the list only grows at its end (W4).
+- A window behaves the same whether or not its first items are unloaded. `items` loads them.
 
-The first items of a window are *closed* if none of their units can grow or goes on behind them.
-An append then needs only their totals. Such items can be *unloaded*: they leave the list that
-appends work on, and may leave memory. docs/design/storage.md ("Unloaded prefixes") has the reasons.
+The first items of a window are *closed* if no later item is paired with them, and no future item
+can be. An append then needs only their totals. Closed items can be *unloaded*: they are moved out
+of the list that appends work on, and may then be dropped from memory. docs/design/storage.md
+("Unloaded prefixes") gives the reasons.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
@@ -47,11 +48,12 @@ from context_windows.window.units import (
 )
 
 ReadItems = Callable[[int, int], list[Item]]
-"""Reads the stored items of a window at the positions [start, stop)."""
+"""A function that reads a window's items at the positions [start, stop) from the database."""
 
 
 class Totals(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The sums over whole units; see `Window`."""
+    """The number, tokens and bytes of a run of window items. The `prefix_` fields count only the
+    items in the pinned prefix (system and pinned messages)."""
 
     count: int = 0
     tokens: int = 0
@@ -61,23 +63,24 @@ class Totals(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class UnloadedPrefix(NamedTuple):
-    """The unloaded items of a window."""
+    """The first items of a window, which appends no longer need, so that they can be dropped from
+    memory."""
 
     totals: Totals = Totals()
     held: Sequence[Item] = ()
-    """The last of them, which are still in memory."""
+    """The items at the end of this prefix that are still in memory."""
     held_bytes: int = 0
-    """`text_bytes` of `held`."""
+    """The size of the JSON that the `held` items keep in memory."""
     read: ReadItems | None = None
-    """Reads the others."""
+    """The function that reads the items which are no longer in memory."""
 
     @property
     def unread_count(self) -> int:
-        """The number of first items that are not in memory."""
+        """The number of items at the start of the window that are not in memory."""
         return self.totals.count - len(self.held)
 
     def items_from(self, position: int) -> list[Item]:
-        """The items from this position on."""
+        """Return the prefix's items from `position` on, reading from the database if necessary."""
         first_held = self.unread_count
         if position >= first_held:
             return list(self.held[position - first_held :])
@@ -85,20 +88,23 @@ class UnloadedPrefix(NamedTuple):
         return [*self.read(position, first_held), *self.held]
 
     def extended(self, items: Sequence[Item], totals: Totals) -> "UnloadedPrefix":
-        """The prefix with further items, which bring it to `totals`."""
+        """Return the prefix with `items` appended. `totals` are the totals of the whole new
+        prefix."""
         return UnloadedPrefix(
             totals, [*self.held, *items], self.held_bytes + text_bytes(items), self.read
         )
 
     def released(self, count: int, read: ReadItems) -> "UnloadedPrefix":
-        """The prefix without its first `count` items in memory. `read` reads them."""
+        """Return the prefix with its first `count` items dropped from memory. `read` must be able
+        to read those items again."""
         if count <= self.unread_count:
             return self
         held = self.items_from(count)
         return UnloadedPrefix(self.totals, held, text_bytes(held), read)
 
     def with_first(self, items: Sequence[Item]) -> "UnloadedPrefix":
-        """The prefix with all its items in memory. `items` begin with those that it lacks."""
+        """Return the prefix with all its items in memory. `items` must begin with the items that
+        are not in memory now."""
         first = items[: self.unread_count]
         size = self.held_bytes + text_bytes(first)
         return UnloadedPrefix(self.totals, [*first, *self.held], size, self.read)
@@ -108,8 +114,12 @@ ALL_LOADED = UnloadedPrefix()
 
 
 def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
-    """The totals of the shortest end of `items` that leaves only closed items before it. This end
-    includes all items from position `sealed_count` on."""
+    """Return the totals of the items at the end of a window that an append may still affect.
+
+    These include all items from position `sealed_count` on, tool calls that wait for a result, and
+    reasoning that waits for its message. The run is extended backward until it separates no items
+    that belong together.
+    """
     links = link(items)
     pending_reasoning = {item for item, _ in links.pending_reasoning.values()}
     start = sealed_count
@@ -130,12 +140,12 @@ def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
 
 
 def text_bytes(items: Sequence[Item]) -> int:
-    """The size of the JSON that items keep in memory."""
+    """Return the size of all JSON that the items keep in memory, both edited and original."""
     return sum([len(item.body) for item in items]) + original_bytes(items)
 
 
 def original_bytes(items: Sequence[Item]) -> int:
-    """The size of the JSON that edited items keep in addition to their bodies."""
+    """Return the size of the original JSON that edited messages keep next to their edited JSON."""
     return sum(
         [
             len(item.original)
@@ -147,75 +157,92 @@ def original_bytes(items: Sequence[Item]) -> int:
 
 @dataclass(slots=True)
 class Window:
-    """Items in order, with their totals."""
+    """The messages and other items that are sent to a model, in order, with running totals."""
 
     recent: list[Item] = field(default_factory=list)
-    """The items behind those of `unloaded`."""
+    """The items that appends work on: all items after the `unloaded` prefix."""
     unloaded: UnloadedPrefix = ALL_LOADED
+    """The first items of the window, which appends no longer need and which may not be in
+    memory."""
     tokens: int = 0
     prefix_tokens: int = 0
-    """The tokens of the pinned prefix (W3). Correct after `settle`, as is `prefix_count`."""
+    """The tokens of the pinned prefix: the system and pinned messages, which compaction never
+    removes (W3). This field and `prefix_count` are up to date only after `settle`."""
     prefix_count: int = 0
     open_calls: OpenCalls = field(default_factory=dict)
-    """The open calls in `recent`. An unloaded call without a result always has a marker."""
+    """The tool calls in `recent` that have no result. Unloaded calls are not tracked, because each
+    has a result or a placeholder result."""
     waiting: int = 0
-    """The number of open calls without a marker."""
+    """The number of tool calls that have neither a result nor a placeholder result."""
     calls: int = 0
-    """The number that the next call gets."""
+    """The `OpenCall.number` for the next tool call."""
     pending_reasoning: dict[str, tuple[Item, UnitTotals]] = field(default_factory=dict)
-    """By role, the reasoning that still waits for its message."""
+    """The reasoning items that no message of the same role has followed yet, by role."""
     reasoning_roles: set[str] = field(default_factory=set)
-    """The roles of present and former messages of reasoning alone."""
+    """The roles of the messages that contain only reasoning. The set may still include the roles of
+    removed messages."""
     is_stale: bool = False
+    """Whether `settle` must compute the totals again."""
     is_discount_due: bool = False
-    """Whether items before a provider's summary may still have a cost. `compact` ends that."""
+    """Whether a provider's summary was appended, and the messages that it replaces may still count
+    toward `tokens`. The next call of `compact` sets their counts to 0."""
     stable_seq: int = 0
-    """The newest seq at the last rewrite, or at the first append if there was no rewrite."""
+    """The newest sequence number at the time of the last rewrite (a change other than an append).
+    If there was no rewrite, the newest sequence number after the first append."""
     stable_count: int = 0
-    """The number of items at that time."""
+    """The number of items at the start of the window that stay unchanged until the next rewrite,
+    such as a compaction. `mark_stable` sets it."""
     rewritten_version: int = 0
-    """The context's version after the last rewrite; 0 if there was none."""
+    """The context's version after the last rewrite (a change other than an append), or 0 if there
+    was none."""
     rewrites: tuple[Rewrite, ...] = ()
-    """Where rewrites have changed what a model gets."""
+    """The points at which compactions and other rewrites have changed what the model reads."""
     forced: bool = False
-    """Whether only W1 required the last rewrite."""
+    """Whether the last rewrite was forced: the strategy leaves compaction to a client or a
+    compactor, but the window exceeded its budget or another hard limit (W1)."""
     size_bytes: int = 0
-    """The size of all bodies."""
+    """The size of all items' JSON, plus a share of their stored files."""
     stable_digest: bytes = b""
-    """Cached by `prefix_hash` until the next rewrite."""
+    """The cached result of `prefix_hash`. Empty until it is computed, and again after a rewrite."""
     extents: list[Extent] | None = None
-    """The extents of the items after the context's last command; None if they are not known."""
+    """The window's compact stored form after the context's last command, or None if it has not been
+    computed."""
     closed_count: int = 0
-    """The number of first items that are known to be closed. It includes the unloaded ones."""
+    """The number of leading items that are known to be closed, which means that no later item is or
+    can be paired with them. It includes the unloaded items."""
     stored_count: int = 0
-    """The number of first items that can be read from the database."""
+    """The number of leading items that can be read from the database."""
     has_evictable: bool = False
-    """Whether the closed items are known to have a unit outside the floor of a plain strategy."""
+    """Whether the first `closed_count` items are known to include messages that may be evicted.
+    This caches a check in `needs_compaction`, for strategies that protect no additional
+    messages."""
     original_bytes: int = 0
-    """An estimate of `original_bytes(recent)`."""
+    """An estimate of the unedited JSON that the edited items in `recent` keep in memory, in
+    bytes."""
 
     @property
     def items(self) -> list[Item]:
-        """All items. This loads the prefix, so a thread must not use it while a prefix may be
-        unloaded."""
+        """All items of the window. Reading this property loads any unloaded items, which changes
+        the window. Another thread must not use it while items may be unloaded."""
         self._load_prefix()
         return self.recent
 
     @property
     def count(self) -> int:
-        """The number of items."""
+        """The number of items, including the unloaded items."""
         return self.unloaded.totals.count + len(self.recent)
 
     def items_from(self, position: int) -> list[Item]:
-        """The items from this position on, as a new list. Reads only the unloaded items among them,
-        and does not keep these in memory."""
+        """Return the items from `position` on, as a new list. Unloaded items are read only if they
+        are in that range, and the window does not keep them in memory."""
         unloaded = self.unloaded.totals.count
         if position >= unloaded:
             return self.recent[position - unloaded :]
         return self.unloaded.items_from(position) + self.recent
 
     def newest_first(self) -> Iterator[Item]:
-        """The items from the last to the first. Reads about as many as the caller takes."""
+        """Yield the items from last to first. Unloaded items are read in growing batches, so
+        stopping early avoids most reads."""
         stop, step = self.count, 8
         while stop:
             start = max(0, stop - step)
@@ -223,18 +250,22 @@ class Window:
             stop, step = start, 2 * step
 
     def copy(self) -> "Window":
-        """The whole window as it is now, for a reader that awaits or uses a thread."""
+        """Return a snapshot of the whole window, for a reader that awaits or runs in another
+        thread."""
         items = self.items[:]
         return replace(self, recent=items, extents=None)
 
     # --- joining ------------------------------------------------------------------------------
 
     def join(self, item: Item) -> tuple[int, ...]:
-        """Add an item at the end, unless it has nothing for a model.
+        """Append an item, unless it contains nothing that a model would read.
 
-        A late result in the item takes the place of its marker instead, and a late answer goes
-        before the question in its `precedes`. Returns the seqs of the calls that got a late result,
-        and the seq of a late answer. If any are returned, the window changed before its end.
+        There are two exceptions. A late tool result replaces its placeholder instead. An answer
+        that was overtaken by a new question is inserted before that question (see
+        `MessageItem.precedes`).
+
+        Returns the sequence numbers of the calls that got a late result, and of such an answer. If
+        the result is not empty, the window has changed before its end.
         """
         precedes = item.precedes if type(item) is MessageItem else 0
         if precedes and (position := self.question_position(precedes)) is not None:
@@ -250,13 +281,16 @@ class Window:
         return ()
 
     def question_position(self, seq: int) -> int | None:
-        """The position of the first question from message `seq` on. Loads the prefix."""
+        """Return the position of the first user question with a sequence number of at least `seq`,
+        or None. Loads any unloaded items."""
         found = (at for at, item in enumerate(self.items) if item.seq >= seq and item.is_question())
         return next(found, None)
 
     def join_plain(self, item: Item) -> None:
-        """Add an item at the end that only preceding reasoning can link to."""
-        # Most items begin with something for a model. The check saves them the call.
+        """Append an item without tool calls, tool results or reasoning. This is the fast path of
+        `join`."""
+        # Most items begin with content for the model, so this check usually avoids calling
+        # `is_blank`.
         has_skipped = type(item) is MessageItem and item.skipped
         if (has_skipped or not item.parts or item.parts[0].blank) and item.is_blank():
             return
@@ -273,7 +307,8 @@ class Window:
             self.prefix_count += 1
 
     def _push_linked(self, item: Item, linked_totals: Iterable[UnitTotals]) -> UnitTotals:
-        """Add an item at the end and merge the units of `linked_totals` with it."""
+        """Append an item, and merge it into one unit with the units of `linked_totals`. Returns the
+        totals of the merged unit."""
         self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body) + item.file_weight
@@ -300,7 +335,8 @@ class Window:
         self.prefix_count += unit_totals.count
 
     def _join_marker(self, item: MarkerItem) -> tuple[int, ...]:
-        """Join a marker of a stored window to its waiting call. Drop it if there is none."""
+        """Append a stored placeholder result and attach it to its waiting tool call. The
+        placeholder is dropped if no such call exists."""
         call = take_waiting(item.call_id, self.open_calls)
         if call is not None:
             call.marker = item
@@ -309,11 +345,12 @@ class Window:
         return ()
 
     def _join_linked(self, item: Item) -> tuple[int, ...]:
-        """Join an item with calls, results or reasoning, part by part.
+        """Append an item that contains tool calls, tool results or reasoning, part by part.
 
-        A result pairs with the latest earlier call with its id that has no result. It stays in the
-        item if the call still waits, and takes the marker's place if the call has one. If all calls
-        with its id have results, it replaces the last of these. A result without a call is dropped.
+        A result is paired with the latest earlier call that has the same id and no result. The
+        result stays in the item if that call is still waiting, and otherwise replaces the call's
+        placeholder result. If all calls with the id have results, the new result replaces the last
+        of them. A result without a call is dropped. Returns the same as `join`.
         """
         if item.is_blank():
             return ()
@@ -335,7 +372,7 @@ class Window:
             call = take_call(info, self.open_calls, item)
             if call is None and info.kind == RESULT:
                 if type(item) is MessageItem:
-                    # It joins the unit of a call that is no longer open.
+                    # The result joins the unit of a call that was already answered.
                     self.is_stale = True
                     self._note_change()
                 else:
@@ -359,7 +396,8 @@ class Window:
         return (*seqs, *[call.item.seq for _, call in late])
 
     def _may_repeat(self, item: Item) -> bool:
-        """Whether a result in the item may have no open call. False positives are possible."""
+        """Whether the item may contain a tool result for which there is no unanswered call. False
+        positives are possible."""
         free: dict[str, int] = {}
         for _, part in item.active_parts():
             kind = part.kind
@@ -377,10 +415,11 @@ class Window:
         return False
 
     def _replace_results(self, item: MessageItem) -> tuple[list[int], list[int]]:
-        """Put further results of `item` in the places of earlier ones.
+        """Replace earlier tool results in the window by the results in `item` that answer the same
+        calls.
 
-        Returns the positions of the parts that leave the item, which include results without a
-        call, and the seqs of the calls whose results changed.
+        Returns the positions of the parts to remove from the item, including results without a
+        call, and the sequence numbers of the calls whose results changed.
         """
         related = self._related_positions(item)
         related_items = [self.recent[position] for position in related]
@@ -404,8 +443,8 @@ class Window:
 
     def _related_positions(self, item: MessageItem) -> list[int]:
         """Return the positions in `recent` of the items that share a call id with `item`."""
-        # A batch may have a thousand results without a call. To link the whole window for each
-        # would stop the shard for seconds, so only items with the same ids take part.
+        # A batch may contain a thousand results without a call. Linking the whole window for each
+        # would block the shard for seconds, so only items with the same ids are linked.
         ids = {info.call_id for _, info in item.active_parts() if info.call_id}
         return [
             position
@@ -432,8 +471,8 @@ class Window:
             self.reasoning_roles.add(rest.role)
 
     def end_waiting(self) -> None:
-        """Make all waiting calls stop waiting: each gets a marker at the end of the window, in the
-        order of the calls."""
+        """Stop waiting for outstanding tool results. Appends a placeholder result for each waiting
+        call, in the order of the calls."""
         waiting = sorted(waiting_calls(self.open_calls), key=lambda call: call.number)
         by_id: dict[str, list[OpenCall]] = {}
         for call in waiting:
@@ -447,7 +486,8 @@ class Window:
         self.waiting = 0
 
     def _place_late_results(self, item: MessageItem, late: list[tuple[int, OpenCall]]) -> None:
-        """Replace the markers of calls by their late results."""
+        """Replace placeholder results by the real tool results, which have arrived late in
+        `item`."""
         for part, call in late:
             marker = call.marker
             assert marker is not None
@@ -464,18 +504,20 @@ class Window:
                 unit_totals.in_prefix = True
                 self._add_to_prefix(unit_totals)
         self._note_change()
-        # In its new place the result may complete the unit of earlier reasoning.
+        # In its new position, the result may complete the unit of earlier reasoning.
         self.is_stale = self.is_stale or item.role in self.reasoning_roles
 
     # --- rewriting ----------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """Correct the totals if joining left them stale. Cheap if it did not."""
+        """Compute the totals again if an append left them out of date. Otherwise this does
+        nothing."""
         if self.is_stale:
             self.retotal()
 
     def retotal(self) -> None:
-        """Compute the totals and open calls again, after `recent` changed in the middle."""
+        """Compute the totals and the unanswered tool calls from scratch, after `recent` was
+        modified."""
         items, unloaded = self.recent, self.unloaded.totals
         self.tokens = unloaded.tokens + sum([item.tokens for item in items])
         self.size_bytes = unloaded.size_bytes + window_bytes(items)
@@ -483,7 +525,8 @@ class Window:
         self.prefix_tokens, self.prefix_count = unloaded.prefix_tokens, unloaded.prefix_count
         self.is_stale = False
         if not [item for item in items if not item.is_plain]:
-            # Without links each item is a unit. This is ten times faster than to look for them.
+            # Without tool calls or reasoning, each item is its own unit. This is ten times faster
+            # than `link`.
             counts = [item.tokens for item in items if item.in_prefix_itself]
             self.prefix_tokens += sum(counts)
             self.prefix_count += len(counts)
@@ -501,19 +544,23 @@ class Window:
         self.reasoning_roles = {item.role for item in items if item.is_reasoning_alone()}
 
     def replace_items(self, items: Iterable[Item]) -> None:
-        """Replace all items, as a rewrite does."""
+        """Replace all items of the window, and compute the totals again."""
         self.recent, self.unloaded = list(items), ALL_LOADED
         self._note_change()
         self.retotal()
 
     def insert_recent(self, items: list[Item]) -> None:
-        """Replace all items by a list that differs only among those of the present append."""
+        """Replace all items by a list that differs only among the items of the current append.
+        Unlike `replace_items`, this keeps what is known about the earlier items."""
         self.recent, self.unloaded = items, ALL_LOADED
         self.retotal()
 
     def drop(self, gone: Set[int], tokens: int) -> None:
-        """Remove whole units that are neither pinned prefix nor waiting. `gone` has the positions
-        of their items, `tokens` their cost."""
+        """Evict the items at the positions `gone`, which cost `tokens` in total.
+
+        The items must form whole units, so that no tool call is separated from its result. They
+        must not be in the pinned prefix (system and pinned messages), or wait for a tool result.
+        """
         items = self.items
         if self.open_calls or self.pending_reasoning:
             dropped_ids = {id(items[position]) for position in gone}
@@ -533,21 +580,27 @@ class Window:
         self._note_change()
 
     def _note_change(self) -> None:
-        """`recent` has changed before its end: forget what was known about its beginning."""
+        """Discard the cached facts about the first items, because `recent` has changed before its
+        end."""
         self.closed_count, self.stored_count = self.unloaded.totals.count, 0
         self.has_evictable = False
 
     # --- the stable prefix --------------------------------------------------------------------
 
     def mark_stable(self, seq: int, open_seq: int = 0) -> None:
-        """Mark the present items as the prefix that stays until the next rewrite. `seq` is the
-        newest seq of the history. The prefix ends before message `open_seq`, if that is not 0."""
+        """Mark the current items as the stable prefix, which stays unchanged until the next
+        rewrite, such as a compaction.
+
+        `seq` is the newest sequence number in the history. If `open_seq` is not 0, the prefix ends
+        before that message, which is still being streamed.
+        """
         self.stable_seq = seq
         self.stable_count = self.count_before(open_seq) if open_seq else self.count
         self.stable_digest = b""
 
     def prefix_hash(self) -> bytes:
-        """SHA-256 over the bodies of the items of the stable prefix, each followed by a newline."""
+        """Return the SHA-256 of the stable prefix (see `mark_stable`). It covers the JSON of each
+        item, followed by a newline."""
         if not self.stable_digest:
             digest = sha256()
             for item in self.items[: self.stable_count]:
@@ -557,15 +610,17 @@ class Window:
         return self.stable_digest
 
     def count_before(self, seq: int) -> int:
-        """The number of items before message `seq`, which is open or was until now. Markers
-        directly before the message do not count, because its arrival added them."""
+        """Return the number of items before message `seq`, which is being streamed or has just
+        ended. Placeholder results directly before the message are not counted, because its arrival
+        added them."""
         items = enumerate(self.items_from(self.closed_count), self.closed_count)
         count = next((position for position, item in items if item.is_message(seq)), None)
         return self.count if count is None else self._before_markers(count)
 
     def sealed_count(self, open_seq: int) -> int:
-        """The number of first items that only a rewrite changes: those before the open message
-        `open_seq` (0 for none), without markers at their end."""
+        """Return the number of leading items that streaming cannot change. These are the items
+        before the streaming message `open_seq` (0 for none), except for trailing placeholder
+        results."""
         return self._before_markers(self.count_before(open_seq) if open_seq else self.count)
 
     def _before_markers(self, count: int) -> int:
@@ -577,8 +632,13 @@ class Window:
     # --- unloading ----------------------------------------------------------------------------
 
     def closed_totals(self, open_seq: int) -> Totals:
-        """The totals of the longest beginning whose items are all closed and sealed. The result
-        depends only on the items. Only items that were not closed at the last call are examined."""
+        """Return the totals of the longest run of leading items that appends and streaming no
+        longer affect, and update `closed_count`. `open_seq` is the message that is being streamed,
+        or 0.
+
+        The result depends only on the items. Items that were closed at the last call are not
+        examined again.
+        """
         end, sealed = Totals(), self.sealed_count(open_seq)
         if self.waiting or self.pending_reasoning or sealed < self.count:
             end = open_end(self.items_from(self.closed_count), sealed - self.closed_count)
@@ -592,7 +652,8 @@ class Window:
         )
 
     def unload_closed(self, open_seq: int) -> None:
-        """Move the items of `closed_totals` to the prefix. They stay in memory until `release`."""
+        """Move the leading items that appends no longer need (see `closed_totals`) from `recent` to
+        `unloaded`. They stay in memory until `release` is called."""
         totals = self.closed_totals(open_seq)
         if more := totals.count - self.unloaded.totals.count:
             self.unloaded = self.unloaded.extended(self.recent[:more], totals)
@@ -600,14 +661,15 @@ class Window:
             self.retotal()
 
     def release(self, read: ReadItems) -> None:
-        """Drop the unloaded items that `read` can read from memory."""
+        """Free the memory of the unloaded items that are already in the database. `read` is used to
+        read them again."""
         self.unloaded = self.unloaded.released(
             min(self.stored_count, self.unloaded.totals.count), read
         )
 
     def with_recent(self, items: Iterable[Item]) -> "Window":
-        """A new window with the same unloaded prefix, followed by `items`. Call `unload_closed`
-        directly before."""
+        """Return a new window that consists of this window's unloaded items, followed by `items`.
+        Call `unload_closed` directly before."""
         stored_count = min(self.stored_count, self.unloaded.totals.count)
         window = replace(self, recent=list(items), stored_count=stored_count)
         window.retotal()
@@ -620,7 +682,7 @@ class Window:
 
     @property
     def loaded_bytes(self) -> int:
-        """The size of their JSON."""
+        """The approximate size of the JSON of the items that are in memory."""
         recent = self.size_bytes - self.unloaded.totals.size_bytes + self.original_bytes
         return self.unloaded.held_bytes + recent
 
@@ -631,8 +693,11 @@ class Window:
 
 
 def joined(items: Iterable[Item]) -> Window:
-    """The window that takes these items one by one: without blank ones, and without results and
-    markers that have no call. Calls that no longer wait get a marker."""
+    """Build a window by appending the items one by one.
+
+    Blank items are dropped, and so are tool results and placeholder results without a call. A call
+    that the conversation has moved past gets a placeholder result.
+    """
     window = Window()
     for item in items:
         window.join(item)
@@ -668,20 +733,21 @@ def _find_replacements(
 
 
 def _is_replaceable(item: Item, part: int) -> bool:
-    """Whether a later result of the same call replaces this result. A `running` or pinned result,
-    or one inside a summary or a UI part, is not replaced: both results stay."""
+    """Whether a later result of the same tool call replaces the result in this part. If the result
+    is pinned, has the state `running`, or is in a summary or an AI SDK tool part, both results are
+    kept."""
     info = item.parts[part]
     return type(item) is MessageItem and not item.pinned and info.kind == RESULT and info.ended
 
 
 def _only(item: MessageItem, parts: Set[int]) -> MessageItem:
-    """The item with no other parts than these."""
+    """Return a copy of the message that contains only the parts at these positions."""
     return edited(item, skipped=[other for other, _ in item.active_parts() if other not in parts])
 
 
 def _split(item: MessageItem, changes: Mapping[int, Item]) -> list[Item]:
-    """The item with other items in place of some parts. The parts before, between and after them
-    become items of their own, if a model gets them."""
+    """Split a message around the parts that `changes` replaces by other items. The parts before,
+    between and after the replacements become separate items, unless they are blank."""
     pieces: list[Item] = []
     kept: set[int] = set()
     for part, _ in item.active_parts():
@@ -705,6 +771,6 @@ def _without(item: Item, removed_parts: list[int]) -> Item | None:
 
 
 def _ends_waiting(item: Item) -> bool:
-    """Whether calls stop waiting when this item joins. It is then no system message, has no call or
-    result, and is not reasoning alone."""
+    """Whether appending this item shows that the outstanding tool results will not arrive. Any item
+    does, except a system message, an item with tool calls or results, and reasoning alone."""
     return item.role not in SYSTEM_ROLES and not item.has_links() and not item.is_reasoning_alone()
