@@ -159,9 +159,9 @@ def fit(
             images_max=images_max,
             cache_marks=cache_marks,
         )
-        doubts = [*row_warnings(elements)]
+        input_warnings = [*row_warnings(elements)]
         window = fitted_window(elements, settings, cache)
-    window.warnings += doubts
+    window.warnings += input_warnings
     if warn:
         _warn(window.warnings)
     return window
@@ -197,9 +197,9 @@ def count(
             model_family=model_family,
             tokenizer=tokenizer,
         )
-        doubts = [*settings.warnings, *row_warnings(elements)]
+        input_warnings = [*settings.warnings, *row_warnings(elements)]
         tokens = counted_tokens(elements, settings, cache)
-    _warn(doubts)
+    _warn(input_warnings)
     return tokens
 
 

@@ -50,10 +50,10 @@ def write_request(
     if step.finalized != formats.Written():
         finalized += (_encode(step.finalized),)
     items = window.items[: len(known.items) + step.finalized_messages]
-    whole = _joined([*finalized, _encode(step.rest)])
-    body = {**whole.fields, step.writer.list_name: whole.elements}
+    joined = _joined([*finalized, _encode(step.rest)])
+    body = {**joined.fields, step.writer.list_name: joined.elements}
     request = formats.ProviderWindow(
-        body, whole.omitted, step.waits_for, step.waiting_calls, step.ends_with
+        body, joined.omitted, step.waits_for, step.waiting_calls, step.ends_with
     )
     return request, Finalized(origin, step.writer, items, finalized)
 
@@ -78,9 +78,9 @@ def _begin(settings: Settings, rewrites: tuple[Rewrite, ...]) -> formats.Writer:
 
 
 def _joined(pieces: list[bytes]) -> formats.Written:
-    whole = formats.Written({}, [], [])
+    joined = formats.Written({}, [], [])
     for piece in map(_decode_written, pieces):
-        whole.fields.update(piece.fields)
-        whole.elements.extend(piece.elements)
-        whole.omitted.extend(piece.omitted)
-    return whole
+        joined.fields.update(piece.fields)
+        joined.elements.extend(piece.elements)
+        joined.omitted.extend(piece.omitted)
+    return joined

@@ -53,7 +53,7 @@ def to_json(value: Any, field: str) -> bytes:
         try:
             return _encode(value)
         except UnicodeEncodeError:
-            text = json.dumps(msgspec.to_builtins(value, enc_hook=_opened), ensure_ascii=False)
+            text = json.dumps(msgspec.to_builtins(value, enc_hook=_encodable), ensure_ascii=False)
             return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace").encode()
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidInputError(
@@ -73,7 +73,7 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
             yield from _messages_in(each, field)
         return
     try:
-        value = element if isinstance(element, dict) else _opened(element)
+        value = element if isinstance(element, dict) else _encodable(element)
     except TypeError:
         value = None
     if not isinstance(value, dict):
@@ -85,19 +85,19 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
     if "role" in value:
         yield value
     else:
-        marks = {name: value[name] for name in ("pinned", "hidden") if name in value}
-        yield from (message | marks for message in _answers_in(value, field))
+        flags = {name: value[name] for name in ("pinned", "hidden") if name in value}
+        yield from (message | flags for message in _response_messages(value, field))
 
 
-def _answers_in(value: dict[str, Any], field: str) -> Iterator[Any]:
+def _response_messages(value: dict[str, Any], field: str) -> Iterator[Any]:
     """The messages of a whole response. Anything else is one itself."""
     if "choices" in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
-        message = {**_first(value, "choices", "message", field), "role": "assistant"}
+        message = {**_first_choice(value, "choices", "message", field), "role": "assistant"}
         yield _with_model(message, value.get("model"))
     elif "candidates" in value:  # Gemini, whose empty or blocked answer has no parts
         yield from _automatic_calls(value, field)
-        message = _first(value, "candidates", "content", field)
+        message = _first_choice(value, "candidates", "content", field)
         message = {"role": "model", **message, "parts": message.get("parts") or [{"text": ""}]}
         yield _with_model(message, value.get("model_version") or value.get("modelVersion"))
     elif "stopReason" in value:  # Bedrock
@@ -109,7 +109,7 @@ def _answers_in(value: dict[str, Any], field: str) -> Iterator[Any]:
         yield value
 
 
-def _first(response: dict[str, Any], options: str, key: str, field: str) -> dict[str, Any]:
+def _first_choice(response: dict[str, Any], options: str, key: str, field: str) -> dict[str, Any]:
     """The message of a response's first choice."""
     match msgspec.json.decode(to_json(response[options], field)):
         case [dict(chosen), *_] if isinstance(message := chosen.get(key), dict):
@@ -141,7 +141,7 @@ def _with_model(message: dict[str, Any], model: Any) -> dict[str, Any]:
     return {**message, "metadata": {"model": model, **object_or_empty(message.get("metadata"))}}
 
 
-def _opened(value: Any) -> Any:
+def _encodable(value: Any) -> Any:
     """An object as a value that msgspec can encode. Raises `TypeError`."""
     if type(value).__name__ in ("NotGiven", "Omit"):
         return None
@@ -171,4 +171,4 @@ def _tool(name: str, description: str | None, schema: Any) -> dict[str, Any]:
     return {"type": "function", "function": function}
 
 
-_encode = msgspec.json.Encoder(enc_hook=_opened).encode
+_encode = msgspec.json.Encoder(enc_hook=_encodable).encode

@@ -102,8 +102,8 @@ class Settings(NamedTuple):
     def counting_key(self) -> bytes:
         """A hash of what decides the costs of a message."""
         strategy = self.plan.strategy
-        asked = strategy.compress, strategy.identifiers, strategy.notes
-        return key_of("counting", self.tokenizer, self.model, asked, dict(self.deferred))
+        options = strategy.compress, strategy.identifiers, strategy.notes
+        return key_of("counting", self.tokenizer, self.model, options, dict(self.deferred))
 
     def window_key(self) -> bytes:
         """A hash of what decides which messages a window has."""

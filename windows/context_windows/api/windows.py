@@ -28,7 +28,7 @@ from context_windows.preparation.histories import NO_TIME, History
 from context_windows.preparation.new_messages import read_message
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import MessageItem
-from context_windows.window.window import text_bytes
+from context_windows.window.window import Window, text_bytes
 
 MESSAGE_BYTES, PART_BYTES = 300, 300
 """The memory of a prepared message or an item besides its JSON, and that of each of its parts."""
@@ -74,7 +74,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     """`fit` after its arguments are checked. Raises `InvalidInputError` for an invalid message."""
     elements = given_messages(messages)
     given = Messages(elements, settings, cache)
-    keys = list(accumulate(given.keys, _chained, initial=settings.window_key()))
+    keys = list(accumulate(given.keys, _chained_hash, initial=settings.window_key()))
     start, known, seen = cache.supersede(reversed(keys)) or _Cached()
     history = History(given.prepared, range(1, len(keys)))
     replay = Replay(settings.plan, start)
@@ -91,33 +91,17 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     size_bytes = text_bytes(end.items) + sum([_objects_bytes(item.parts) for item in end.items])
     cache.put(keys[-1], _Cached(end, finalized, seen), size_bytes + finalized.size_bytes)
 
-    body, warnings = request.body, list(settings.warnings)
     if settings.format == formats.PARTS:
-        body |= preamble_fields(settings)
-        for message in body["messages"]:
-            if message.get("inserted_at") == NO_TIME:
-                del message["inserted_at"]
-    used_tokens = window.tokens + settings.reserved_tokens
-    if reason := over_budget_reason(window, plan):
-        warnings.append(
-            f"The window has {used_tokens:,} tokens, which is above its budget of"
-            f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
-        )
-    last = window.items[-1] if window.items else None
-    if type(last) is MessageItem and last.cuts and last.is_question():
-        warnings.append(
-            f"The question in messages[{elements[last.seq - 1].position}] does not fit the budget"
-            f" of {settings.budget:,} tokens, so its middle is left out. Shorten it, or raise the"
-            " budget."
-        )
+        _complete_parts_body(request.body, settings)
+    warnings = [*settings.warnings, *_budget_warnings(window, settings, elements)]
     # `removed` names the shortened messages, in every format.
     written = [each for each in request.omitted if each["code"] != "truncated"]
     changes = [*given.removed(end), *map(given.with_index, written)]
     return FittedWindow(
-        request._replace(body=body),
+        request,
         format=cast(Format, settings.format),
         last_seq=len(history),
-        used_tokens=used_tokens,
+        used_tokens=window.tokens + settings.reserved_tokens,
         left_out_tokens=max(0, end.tokens - window.tokens) if window.rewrites else 0,
         token_budget=settings.budget,
         needs_compaction=needs_compaction(window, plan),
@@ -126,13 +110,43 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     )
 
 
+def _complete_parts_body(body: dict[str, Any], settings: Settings) -> None:
+    """Add the instructions and the tools to a request in the format `parts`, and remove the
+    placeholder timestamps of messages that had none."""
+    body.update(preamble_fields(settings))
+    for message in body["messages"]:
+        if message.get("inserted_at") == NO_TIME:
+            del message["inserted_at"]
+
+
+def _budget_warnings(
+    window: Window, settings: Settings, messages: Sequence[GivenMessage]
+) -> list[str]:
+    """The warnings that the window exceeds its budget, or that the last question was truncated."""
+    warnings = []
+    if reason := over_budget_reason(window, settings.plan):
+        used_tokens = window.tokens + settings.reserved_tokens
+        warnings.append(
+            f"The window has {used_tokens:,} tokens, which is above its budget of"
+            f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
+        )
+    last = window.items[-1] if window.items else None
+    if type(last) is MessageItem and last.cuts and last.is_question():
+        warnings.append(
+            f"The question in messages[{messages[last.seq - 1].position}] does not fit the budget"
+            f" of {settings.budget:,} tokens, so its middle is left out. Shorten it, or raise the"
+            " budget."
+        )
+    return warnings
+
+
 class Messages:
     """The messages of one call. Each is read and counted when it is first needed."""
 
     def __init__(self, given: Sequence[GivenMessage], settings: Settings, cache: Cache) -> None:
         self._given, self._settings, self._cache = given, settings, cache
         counting = settings.counting_key()
-        self.keys = [_chained(counting, message.json) for message in given]
+        self.keys = [_chained_hash(counting, message.json) for message in given]
         """Of their entries in the cache."""
 
     def prepared(self, position: int) -> PreparedMessage:
@@ -168,8 +182,8 @@ class Messages:
         field, settings = f"messages[{given.position}]", self._settings
         try:
             message = read_message(given.json, field)
-            asked = settings.model, settings.plan.strategy, settings.deferred
-            return prepare_all([message], settings.tokenizer, False, *asked)[0]
+            options = settings.model, settings.plan.strategy, settings.deferred
+            return prepare_all([message], settings.tokenizer, False, *options)[0]
         except RecursionError:
             raise InvalidInputError(
                 f"{field} is nested too deeply; flatten it.", field=field
@@ -180,7 +194,7 @@ class Messages:
             raise InvalidInputError(f"{field}: {error.message}", **error.details) from None
 
 
-def _chained(key: bytes, data: bytes) -> bytes:
+def _chained_hash(key: bytes, data: bytes) -> bytes:
     return blake2b(key + data, digest_size=16).digest()
 
 

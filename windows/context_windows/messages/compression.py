@@ -89,19 +89,21 @@ def _output(output: Any, method: Compression, count: Count) -> Any:
         # Gemini has no other place for a text, as in {"output": "…"}.
         return {name: _text(text, method, count) for name, text in output.items()}
     blocks = output if type(output) is list else [output]
-    if all(type(each) is dict and type(each.get("type")) is str for each in blocks):
-        if type(output) is dict:
-            return output
-        return [
-            {**each, "text": _text(each["text"], method, count)}
-            if type(each.get("text")) is str
-            else each
-            for each in blocks
-        ]
+    if all(map(_is_block, blocks)):
+        return output if type(output) is dict else [_block(each, method, count) for each in blocks]
     # A model gets such a value as minified JSON anyway.
     text = encode_json(output).decode()
     new = _text(text, method, count) if method == "toon" else text
     return output if new == text else new
+
+
+def _is_block(value: Any) -> bool:
+    return type(value) is dict and type(value.get("type")) is str
+
+
+def _block(block: dict[str, Any], method: Compression, count: Count) -> dict[str, Any]:
+    text = block.get("text")
+    return {**block, "text": _text(text, method, count)} if type(text) is str else block
 
 
 def _text(text: str, method: Compression, count: Count) -> str:

@@ -250,9 +250,17 @@ class _Cutter:
         if type(value) is not dict:
             return value
         if len(value) > FIELDS_MAX:
-            fields = self._cut_list([{name: value[name]} for name in value], chars, nesting)
-            objects = [each if type(each) is dict else {"...": each} for each in fields]
-            return {name: each[name] for each in objects for name in each}
+            return self._drop_middle_fields(value, chars, nesting)
+        return self._cut_fields(value, chars, nesting)
+
+    def _drop_middle_fields(self, value: dict[str, Any], chars: int, nesting: int) -> Any:
+        """Truncate a large object like a list of its fields. The marker gets the key "..."."""
+        fields = self._cut_list([{name: value[name]} for name in value], chars, nesting)
+        objects = [each if type(each) is dict else {"...": each} for each in fields]
+        return {name: each[name] for each in objects for name in each}
+
+    def _cut_fields(self, value: dict[str, Any], chars: int, nesting: int) -> Any:
+        """Keep every field of an object and truncate the values, except for a file's data."""
         is_file = self.has_media and _is_labelled(value)
         texts = {name: each for name, each in value.items() if not (is_file and _is_data(each))}
         shares = _shares([self._size(each) for each in texts.values()], chars)
@@ -271,24 +279,26 @@ class _Cutter:
         images = image_spans(text) if self.has_media else []
         head, tail = half, len(text) - half
         for start, end in images:
-            head += end - start if start < head else 0
+            if start < head:
+                head += end - start
         for start, end in reversed(images):
-            tail -= end - start if end > tail else 0
+            if end > tail:
+                tail -= end - start
         marker = f"\n{self.marker(tail - head, 'characters')}\n"
         return text if tail - head <= len(marker) + 1 else text[:head] + marker + text[tail:]
 
     def _cut_list(self, values: list[Any], chars: int, nesting: int) -> list[Any]:
         """The first and the last values that fit, and cuts of their neighbours if there is room."""
-        first, end, left = 0, len(values), chars
-        while first < end and left - (size := self._size(values[first]) + 1) >= chars // 2:
-            first, left = first + 1, left - size
-        while first < end and (size := self._size(values[end - 1]) + 1) <= left:
-            end, left = end - 1, left - size
+        first, end, room = 0, len(values), chars
+        while first < end and room - (size := self._size(values[first]) + 1) >= chars // 2:
+            first, room = first + 1, room - size
+        while first < end and (size := self._size(values[end - 1]) + 1) <= room:
+            end, room = end - 1, room - size
         middle = values[first:end]
         ends = []
-        if len(middle) <= 2 or left >= chars // 2:
+        if len(middle) <= 2 or room >= chars // 2:
             ends = middle[:1] + middle[1:][-1:]
-        cuts = [self.cut(each, left // len(ends), nesting) for each in ends]
+        cuts = [self.cut(each, room // len(ends), nesting) for each in ends]
         if len(middle) > len(ends):
             marker = self.marker(len(middle) - len(ends), "items")
             is_blocks = all(map(_is_block, (middle[0], middle[-1])))

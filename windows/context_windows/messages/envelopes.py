@@ -39,9 +39,9 @@ def model_and_body(packed: str) -> tuple[str, str]:
 
 def unpacked(bodies: list[str]) -> Envelope:
     """All envelopes of one answer. A later one overrides, and a damaged one is empty."""
-    whole = Envelope({}, {})
+    merged = Envelope({}, {})
     for body in bodies:
         found = decoded_object(body) or {}
-        whole.fields.update(object_or_empty(found.get("members")))
-        whole.calls.update(object_or_empty(found.get("calls")))
-    return whole
+        merged.fields.update(object_or_empty(found.get("members")))
+        merged.calls.update(object_or_empty(found.get("calls")))
+    return merged

@@ -84,7 +84,7 @@ def stub_in(value: str) -> Stub | None:
 def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
     """The files of a message, each once, with its media type: the stated one, unless the content
     shows another."""
-    stated = {
+    stated_types = {
         stub.digest: stated_mime(holder)
         for holder, name in file_fields(msgspec.json.decode(json))
         if name not in _SIGNATURES and (stub := stub_in(holder[name]))
@@ -92,12 +92,12 @@ def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
     files: dict[bytes, tuple[Stub, str]] = {}
     for start, stub in find_stubs(json, {key}):
         header = data_url_header(json, start)
-        said = header[1].decode(errors="replace") if header else stated.get(stub.digest, "")
-        files.setdefault(stub.digest, (stub, media_type(stub, said)))
+        stated = header[1].decode(errors="replace") if header else stated_types.get(stub.digest, "")
+        files.setdefault(stub.digest, (stub, media_type(stub, stated)))
     return list(files.values())
 
 
-def media_type(stub: Stub, said: str = "") -> str:
+def media_type(stub: Stub, stated: str = "") -> str:
     """The type of a file, without parameters."""
-    said = said.partition(";")[0] if _MEDIA_TYPE.fullmatch(said.partition(";")[0]) else ""
-    return detect_mime(stub.spelled(Spelling()), said) or UNKNOWN_TYPE
+    stated = stated.partition(";")[0] if _MEDIA_TYPE.fullmatch(stated.partition(";")[0]) else ""
+    return detect_mime(stub.spelled(Spelling()), stated) or UNKNOWN_TYPE

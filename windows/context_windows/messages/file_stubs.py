@@ -97,7 +97,7 @@ def parse_stub(text: str) -> Stub | None:
     if not text.startswith(SIGN, BEGINNING_CHARS) or text[STUB_CHARS:].strip():
         return None
     match = _STUB.match(text[:STUB_CHARS].encode(errors="replace"))
-    return match and _parsed(match)
+    return _parsed(match) if match else None
 
 
 def base64_chars(data: str) -> int:

@@ -83,19 +83,23 @@ def is_empty_file(part: Part) -> bool:
     or screenshot leaves it."""
     if part["type"] not in MEDIA_TYPES or parse_media(part) or document_text(part):
         return False
-    for holder in (part, *[object_or_empty(part.get(name)) for name in _NESTED]):
-        is_binary = part["type"].startswith("input_") or stated_mime(holder).startswith(
-            BINARY_TYPES
-        )
-        for name in (*DATA_FIELDS, "file_data", "image_url", "url"):
-            if not isinstance(value := holder.get(name), str):
-                continue
-            if value.startswith("data:") and value.partition(",")[0].endswith(";base64"):
-                return True
-            # Ordinary JSON has such members too, as in a list of files.
-            is_base64 = (is_binary or name == "file_data") and name != "url" and ":" not in value
-            if is_base64 or (not value and holder is not part):
-                return True
+    holders = (part, *[object_or_empty(part.get(name)) for name in _NESTED])
+    return any(_has_inline_field(holder, part) for holder in holders)
+
+
+def _has_inline_field(holder: dict[str, Any], part: Part) -> bool:
+    """Whether `holder`, which is a media part or an object inside it, has a field that is meant to
+    contain a file's base64."""
+    is_binary = part["type"].startswith("input_") or stated_mime(holder).startswith(BINARY_TYPES)
+    for name in (*DATA_FIELDS, "file_data", "image_url", "url"):
+        if not isinstance(value := holder.get(name), str):
+            continue
+        if value.startswith("data:") and value.partition(",")[0].endswith(";base64"):
+            return True
+        # Ordinary JSON, such as a directory listing, uses these field names too.
+        is_base64 = (is_binary or name == "file_data") and name != "url" and ":" not in value
+        if is_base64 or (not value and holder is not part):
+            return True
     return False
 
 
@@ -134,13 +138,16 @@ def read_claims(part: Part, number_max: int) -> Claims:
         given: list[Any] = [holder.get(name) for holder in holders for name in names]
         return next((n for n in given if type(n) in (int, float) and 0 < n <= number_max), 0)
 
+    providers = list(provider_options(part))
+    if isinstance(part.get("source"), dict):  # Only Anthropic's blocks have this field.
+        providers.append("anthropic")
     return Claims(
         width=number("width"),
         height=number("height"),
         pages=number("pages", "page_count", "pageCount"),
         duration_s=number("duration_s", "duration", "seconds"),
         detail=next((each["detail"] for each in holders if type(each.get("detail")) is str), ""),
-        providers=[*provider_options(part), *["anthropic"] * isinstance(part.get("source"), dict)],
+        providers=providers,
     )
 
 
@@ -159,28 +166,30 @@ def document_text(part: Part) -> str:
     return string_or_empty(content)
 
 
-def _made(kind: str, mime: Any, where: Any, name: Any = None, file_id: Any = None) -> Media | None:
+def _build_media(
+    kind: str, mime: Any, location: Any, name: Any = None, file_id: Any = None
+) -> Media | None:
     """`where` is a URL, a `data:` URL or plain base64. None if no provider could load it, such as a
     `blob:` URL, which only the browser knows."""
     mime = mime if isinstance(mime, str) else ""
     name = name if isinstance(name, str) else ""
-    if not isinstance(where, str) or not where:
+    if not isinstance(location, str) or not location:
         return Media(kind, mime, file_id=file_id, name=name) if isinstance(file_id, str) else None
-    if where.startswith("data:"):
-        header, comma, data = where[5:].partition(",")
+    if location.startswith("data:"):
+        header, comma, data = location[5:].partition(",")
         if not comma or not header.endswith(";base64"):
             return None  # text that is not base64 is rare, and no provider takes it as a file
         mime = header[: -len(";base64")].partition(";")[0] or mime
-    elif where.startswith(("http://", "https://", "gs://", "s3://")):
-        return Media(_kind(kind, mime), mime, url=where, name=name)
+    elif location.startswith(("http://", "https://", "gs://", "s3://")):
+        return Media(_kind(kind, mime), mime, url=location, name=name)
     else:
-        data = where
+        data = location
     data = _standard_base64(data)
     found = detect_mime(data, mime)
     # A part without any type needs none, but a data URL does.
-    is_stated = where.startswith("data:") or ("/" in mime and "*" not in mime)
-    made = Media(_kind(kind, found), found, data, name=name)
-    return made._replace(is_mislabelled=is_stated and found != mime) if data else None
+    is_stated = location.startswith("data:") or ("/" in mime and "*" not in mime)
+    media = Media(_kind(kind, found), found, data, name=name)
+    return media._replace(is_mislabelled=is_stated and found != mime) if data else None
 
 
 def _standard_base64(data: str) -> str:
@@ -232,20 +241,20 @@ _BEGINNINGS = [
 # fmt: on
 
 
-def detect_mime(data: str, said: str) -> str:
+def detect_mime(data: str, stated: str) -> str:
     """Clients name a type by a file's ending, or say `image/*`. Providers refuse a wrong one."""
-    if said.startswith(("audio/pcm", "audio/L16", "audio/l16")):
-        return said  # Raw samples may begin with anything.
-    if "/" in said and "*" not in said and not said.startswith((*BINARY_TYPES, UNKNOWN_TYPE)):
-        return said
+    if stated.startswith(("audio/pcm", "audio/L16", "audio/l16")):
+        return stated  # Raw samples may begin with anything.
+    if "/" in stated and "*" not in stated and not stated.startswith((*BINARY_TYPES, UNKNOWN_TYPE)):
+        return stated
     try:
         beginning = b64decode(data[:512])
     except ValueError:
-        return said
-    mimes = next((mimes for matches, mimes in _BEGINNINGS if matches(beginning)), [said])
-    if said.partition(";")[0] in mimes:
-        return said
-    family = said.partition("/")[0]
+        return stated
+    mimes = next((mimes for matches, mimes in _BEGINNINGS if matches(beginning)), [stated])
+    if stated.partition(";")[0] in mimes:
+        return stated
+    family = stated.partition("/")[0]
     return next((mime for mime in mimes if mime.startswith(f"{family}/")), mimes[0])
 
 
@@ -260,7 +269,7 @@ _MARKUP = re.compile(rb'(?:\xef\xbb\xbf)?\s*(?:<[!?a-zA-Z]|\{\s*")')
 
 def relabelled(part: Part, media: Media) -> Part:
     """A file's part in its own shape, with the type that its bytes have."""
-    made = {}
+    result = {}
     for name, value in part.items():
         if name in MIME_FIELDS:
             value = media.mime
@@ -270,8 +279,8 @@ def relabelled(part: Part, media: Media) -> Part:
             value = relabelled(value, media)
         elif isinstance(value, str) and value.startswith("data:"):
             value = media.data_url
-        made[name] = value
-    return made
+        result[name] = value
+    return result
 
 
 def decoded_text(data: str) -> str:
@@ -288,7 +297,9 @@ def text_in(media: Media) -> str:
     """What a file of text says, behind its name. "" for all other media."""
     family, _, subtype = media.mime.partition(";")[0].lower().partition("/")
     text = decoded_text(media.data) if family == "text" or subtype in _TEXT_SUBTYPES else ""
-    return f"{media.name}:\n{text}" if text.strip() and media.name else text.strip() and text
+    if not text.strip():
+        return ""
+    return f"{media.name}:\n{text}" if media.name else text
 
 
 _TEXT_SUBTYPES = ("json", "xml", "yaml", "x-yaml", "csv")
@@ -301,50 +312,52 @@ def _kind(kind: str, mime: str) -> str:
 
 
 def _input_image(part: Part) -> Media | None:  # openai-responses
-    return _made("image", "image/*", part.get("image_url"), file_id=part.get("file_id"))
+    return _build_media("image", "image/*", part.get("image_url"), file_id=part.get("file_id"))
 
 
 def _input_audio(part: Part) -> Media | None:  # openai
     value = part.get("input_audio")
     if not isinstance(value, dict):  # Mistral has the base64 or the URL itself there.
-        where = value or part.get("audio_url")
-        return _made("audio", "audio/*", where, file_id=part.get("file_id"))
+        location = value or part.get("audio_url")
+        return _build_media("audio", "audio/*", location, file_id=part.get("file_id"))
     format = value.get("format")
     mime = "audio/mpeg" if format == "mp3" else f"audio/{format or 'wav'}"
-    return _made("audio", mime, value.get("data"))
+    return _build_media("audio", mime, value.get("data"))
 
 
 def _by_url(part: Part) -> Media | None:  # openai as Mistral, OpenRouter and vLLM have it
     kind = part["type"].removesuffix("_url")
     value = part.get(part["type"])
-    where = value.get("url") if isinstance(value, dict) else value
+    location = value.get("url") if isinstance(value, dict) else value
     if kind == "document":
-        return _made("file", "", where, part.get("document_name"))
-    return _made(kind, f"{kind}/*", where)
+        return _build_media("file", "", location, part.get("document_name"))
+    return _build_media(kind, f"{kind}/*", location)
 
 
 def _input_file(part: Part) -> Media | None:  # openai-responses, and `file` of openai
-    where = part.get("file_data") or part.get("file_url")
+    location = part.get("file_data") or part.get("file_url")
     name = part.get("filename")
     mime = PDF if string_or_empty(name).lower().endswith(".pdf") else ""
-    return _made("file", mime, where, name, part.get("file_id"))
+    return _build_media("file", mime, location, name, part.get("file_id"))
 
 
 def _file(part: Part) -> Media | None:  # openai nests it, ai-sdk and langchain do not
     if isinstance(part.get("file"), dict):
         return _input_file(part["file"])
     mime = part.get("mediaType") or part.get("mime_type")
-    return _made("file", mime, _where(part), part.get("filename"), part.get("file_id"))
+    return _build_media("file", mime, _location(part), part.get("filename"), part.get("file_id"))
 
 
 def _image(part: Part) -> Media | None:  # anthropic, ai-sdk-model, langchain
     if isinstance(part.get("source"), dict):
         return _source(part, "image")
     mime = part.get("mediaType") or part.get("mime_type") or "image/*"
-    return _made("image", mime, part.get("image") or _where(part), None, part.get("file_id"))
+    return _build_media(
+        "image", mime, part.get("image") or _location(part), None, part.get("file_id")
+    )
 
 
-def _where(part: Part) -> Any:
+def _location(part: Part) -> Any:
     """`data` of ai 7 and of uploads is an object: {"type": "url" or "data" or "reference", …}."""
     data = part.get("data")
     if isinstance(data, dict):
@@ -360,14 +373,14 @@ def _source(part: Part, kind: str = "file") -> Media | None:  # anthropic
     if not isinstance(source, dict) or source.get("type") not in ("base64", "url", "file"):
         return None
     mime = source.get("media_type") or (PDF if kind == "file" else "image/*")
-    where = source.get("data") or source.get("url")
-    return _made(kind, mime, where, part.get("title"), source.get("file_id"))
+    location = source.get("data") or source.get("url")
+    return _build_media(kind, mime, location, part.get("title"), source.get("file_id"))
 
 
 def _plain(part: Part) -> Media | None:  # langchain, and `audio` of an openai answer
     kind = part["type"].removeprefix("output_")
     mime = part.get("mime_type") or part.get("mediaType") or f"{kind}/*"
-    return _made(kind, mime, _where(part), None, part.get("file_id"))
+    return _build_media(kind, mime, _location(part), None, part.get("file_id"))
 
 
 class _MediaType(NamedTuple):

@@ -105,7 +105,7 @@ def contents(result: Piece) -> str | list[Piece]:
     if value is None or value in ([], {}):
         return NO_OUTPUT
     if blocks := _content_blocks(result):
-        pieces = [made for block in blocks for made in _content(block, result)]
+        pieces = [piece for block in blocks for piece in _content(block, result)]
     else:
         pieces = _output_pieces(value, result)
     if all(piece.kind == TEXT for piece in pieces):
@@ -137,7 +137,7 @@ def split_media(output: Any) -> Split:
     """Take the media out of a tool's output."""
     if not may_hold_media(as_text(output)):
         return Split(output, [])
-    found = _Found()
+    found = _MediaExtractor()
     rest = found.without_media(output, 0)
     return Split(rest if found.media else output, found.media)
 
@@ -147,11 +147,11 @@ def image_spans(text: str) -> list[tuple[int, int]]:
     is whole."""
     if not any(start in text for start in IMAGE_STARTS):
         return []
-    found = filter(_is_whole, _IN_TEXT.finditer(text))
+    found = filter(_is_complete, _IN_TEXT.finditer(text))
     return [match.span() for match in found if match[1].startswith(IMAGE_STARTS)]
 
 
-def _is_whole(file: re.Match[str]) -> bool:
+def _is_complete(file: re.Match[str]) -> bool:
     """A provider refuses the whole request for a file that a tool has cut off."""
     return len(file[1]) % 4 == 0 and not file.string.startswith(("..", "…", "["), file.end())
 
@@ -230,7 +230,7 @@ def _typed(part: Part) -> Part:
     return {**typed, "mediaType": part["mimeType"]} if "mimeType" in part else typed
 
 
-class _Found:
+class _MediaExtractor:
     def __init__(self) -> None:
         self.media: list[Part] = []
         self._labels: dict[str, str] = {}
@@ -244,7 +244,7 @@ class _Found:
             return [self.without_media(each, depth + 1) for each in value]
         if not isinstance(value, dict):
             return value
-        labels = self._described(value)
+        labels = self._field_labels(value)
         if labels and value.get("type") in ("image", "audio") and "mimeType" in value:
             # An MCP client may read the rest, and would take a label for the data.
             return {"type": "text", "text": " ".join(labels.values())}
@@ -253,7 +253,7 @@ class _Found:
             for name, each in value.items()
         }
 
-    def _described(self, value: dict[str, Any]) -> dict[str, str]:
+    def _field_labels(self, value: dict[str, Any]) -> dict[str, str]:
         """The labels for the members that are base64 of the object's media type."""
         mime = stated_mime(value)
         return {
@@ -263,12 +263,12 @@ class _Found:
             and isinstance(data := value.get(name), str)
             and len(data) >= DATA_CHARS_MIN
             and " " not in data
-            and (label := self._take(data, mime))
+            and (label := self._extract(data, mime))
         }
 
     def _text(self, text: str, depth: int) -> str:
         if _WHOLE.fullmatch(text):
-            return self._take(text) or text
+            return self._extract(text) or text
         if text.lstrip()[:1] in '{["':
             try:
                 decoded = msgspec.json.decode(text)
@@ -280,11 +280,12 @@ class _Found:
         return _IN_TEXT.sub(self._label_in_text, text)
 
     def _label_in_text(self, match: re.Match[str]) -> str:
-        return (_is_whole(match) and self._take(match[0])) or match[0]
+        label = self._extract(match[0]) if _is_complete(match) else ""
+        return label or match[0]
 
-    def _take(self, where: str, mime: str = "") -> str:
+    def _extract(self, data: str, mime: str = "") -> str:
         """Note a file and return its label. "" if it is no inline file."""
-        media = parse_media(file_part(mime, where))
+        media = parse_media(file_part(mime, data))
         if media is None or not media.data:
             return ""
         if media.data not in self._labels:
@@ -326,30 +327,35 @@ def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str
         return part
     if type(part[name]) is str and not may_hold_media(part[name]):
         return part
-    output = _without(part[name])
+    output = _with_media_notes(part[name])
     if output == part[name]:
         return part
+    return {**part, name: _sendable_output(part, kind, output, seq)}
+
+
+def _sendable_output(part: Mapping[str, Any], kind: int, output: Any, seq: int) -> Any:
+    """Convert an output whose media were replaced by notes to a shape that its SDK accepts."""
     if kind == CALL_AND_RESULT or "item" in part:
-        # The app's `toModelOutput`, or OpenAI, would take a note for the file.
-        output = PLACEHOLDER_TEXT.format(seq)
-    elif part["type"] == "tool-result" and type(output) is dict and "value" in output:
+        # The app's `toModelOutput`, or OpenAI, would mistake a note for the file.
+        return PLACEHOLDER_TEXT.format(seq)
+    if part["type"] == "tool-result" and type(output) is dict and "value" in output:
         text = _joined(output["value"]) if output.get("type") == "content" else None
-        output = output if text is None else {"type": "text", "value": text}
-    else:
-        output = _joined(output) or output
-    return {**part, name: output}
+        return output if text is None else {"type": "text", "value": text}
+    return _joined(output) or output
 
 
-def _without(value: Any) -> Any:
+def _with_media_notes(value: Any) -> Any:
     if type(value) is str:
         if may_hold_media(value):
             value = _ANY_IN_TEXT.sub(_FILE_NOTE, value)
         return with_notes(value, _FILE_NOTE)
     if type(value) is list:
-        return [_without(each) for each in value]
+        return [_with_media_notes(each) for each in value]
     if type(value) is not dict:
         return value
-    return _note(value) if _is_file(value) else {name: _without(value[name]) for name in value}
+    if _is_file(value):
+        return _note(value)
+    return {name: _with_media_notes(value[name]) for name in value}
 
 
 def _is_file(value: Mapping[str, Any]) -> bool:

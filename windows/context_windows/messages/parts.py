@@ -259,11 +259,11 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
         if not isinstance(part.get("text"), str):
             raise FormatError(f"{field}.text must be a string.", f"{field}.text")
         return
-    row = _type_of(part)
-    if row.kind not in (CALL, RESULT, CALL_AND_RESULT):
+    spec = _type_of(part)
+    if spec.kind not in (CALL, RESULT, CALL_AND_RESULT):
         return
-    state = "state" if row.kind == CALL_AND_RESULT and "state" in part else ""
-    for name in (_id_field(part, row), state, row.name_field):
+    state = "state" if spec.kind == CALL_AND_RESULT and "state" in part else ""
+    for name in (_id_field(part, spec), state, spec.name_field):
         if name and not string_or_empty(part.get(name)):
             raise FormatError(
                 f"{field}.{name} must be a non-empty string in a part of type {part_type!r}.",
@@ -271,17 +271,17 @@ def check_part(part: Mapping[str, Any], field: str = "part") -> None:
             )
 
 
-def _id_field(part: Mapping[str, Any], row: PartType) -> str:
-    for name in row.id_fields:
+def _id_field(part: Mapping[str, Any], spec: PartType) -> str:
+    for name in spec.id_fields:
         if name in part:
             return name
-    return row.id_fields[0]
+    return spec.id_fields[0]
 
 
-def _tool_name(part: Mapping[str, Any], row: PartType) -> str:
+def _tool_name(part: Mapping[str, Any], spec: PartType) -> str:
     """The name of the tool that a part calls; "" for a result."""
-    name = part["type"].removeprefix("tool-") if row is _UI_TOOL else part.get(row.name_field)
-    return name if isinstance(name, str) and row.kind != RESULT else ""
+    name = part["type"].removeprefix("tool-") if spec is _UI_TOOL else part.get(spec.name_field)
+    return name if isinstance(name, str) and spec.kind != RESULT else ""
 
 
 def _outcome(part: Mapping[str, Any], kind: int) -> tuple[Any, bool] | None:
@@ -373,14 +373,14 @@ def describe_part(part: Mapping[str, Any], tokens: int, output_tokens: int = 0) 
         if text and not without_thoughts(text):
             part_type = THOUGHTS_ALONE
         return PartInfo(kind, part_type, tokens, blank=not text or text.isspace())
-    row = _type_of(part)
-    kind = row.kind
+    spec = _type_of(part)
+    kind = spec.kind
     if kind == REASONING:
         is_blank = part.keys() <= _PLAIN_REASONING_FIELDS and _is_blank_text(reasoning_text(part))
         return PartInfo(kind, part_type, tokens, blank=is_blank)
     if kind not in (CALL, RESULT, CALL_AND_RESULT):
         return PartInfo(kind, part_type, tokens, blank=kind == UNSEEN)
-    call_id, name = part[_id_field(part, row)], _tool_name(part, row)
+    call_id, name = part[_id_field(part, spec)], _tool_name(part, spec)
     if kind == CALL:
         return PartInfo(kind, part_type, tokens, call_id, name)
     outcome = _outcome(part, kind)
@@ -423,17 +423,17 @@ def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -
     pieces: list[Piece] = []
     after_step = False
     for position, part in enumerate(message["parts"]):
-        made = read_part(part, message, position)
-        first = made[0]
+        part_pieces = read_part(part, message, position)
+        first = part_pieces[0]
         if first.kind == UNSEEN:
             after_step = after_step or part["type"] == STEP_START
             continue
         has_no_text = first.kind in (TEXT, REASONING) and (not first.text or first.text.isspace())
-        if has_no_text and not _is_bound(first) and not (blanks and blanks(first)):
+        if has_no_text and not _is_needed_by_provider(first) and not (blanks and blanks(first)):
             continue
         if after_step:
             first.after_step, after_step = True, False
-        pieces += made
+        pieces += part_pieces
     return pieces
 
 
@@ -444,18 +444,19 @@ def read_part(part: Part, message: Message, position: int) -> list[Piece]:
         if len(part) > 2:
             piece.signature = _signature(part)
         return [piece]
-    row = _type_of(part)
-    if row.id_fields and part["type"] not in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
-        return _tool_pieces(part, row, message, position)
-    piece = Piece(row.kind, part, message, position)
-    if row.kind == REASONING:
-        piece.text, piece.signature = reasoning_text(part), _signature(part) or _reference(part)
+    spec = _type_of(part)
+    if spec.id_fields and part["type"] not in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
+        return _tool_pieces(part, spec, message, position)
+    piece = Piece(spec.kind, part, message, position)
+    if spec.kind == REASONING:
+        piece.text = reasoning_text(part)
+        piece.signature = _signature(part) or _stored_reasoning_id(part)
     elif part["type"] in SPEECH_TYPES and isinstance(transcript := part.get("transcript"), str):
         # Every model reads it, and a provider forgets the sound after an hour.
         piece.kind, piece.text = TEXT, transcript
     elif media := parse_media(part):
         piece.media = media
-    elif row.kind != UNSEEN:
+    elif spec.kind != UNSEEN:
         piece.kind = OTHER
     return [piece]
 
@@ -465,12 +466,12 @@ def text_piece(text: str, message: Message, position: int) -> Piece:
     return Piece(TEXT, {"type": "text", "text": text}, message, position, text)
 
 
-def _tool_pieces(part: Part, row: PartType, message: Message, position: int) -> list[Piece]:
+def _tool_pieces(part: Part, spec: PartType, message: Message, position: int) -> list[Piece]:
     """The call of a part, and its result once it has ended."""
-    kind, call_id = row.kind, string_or_empty(part.get(_id_field(part, row)))
+    kind, call_id = spec.kind, string_or_empty(part.get(_id_field(part, spec)))
     pieces = []
     if kind != RESULT:
-        call = Piece(CALL, part, message, position, call_id=call_id, name=_tool_name(part, row))
+        call = Piece(CALL, part, message, position, call_id=call_id, name=_tool_name(part, spec))
         call.value = part.get("arguments" if kind == HOSTED else "input")
         if call.value is None:
             call.value = part.get("rawInput")
@@ -486,13 +487,13 @@ def _tool_pieces(part: Part, row: PartType, message: Message, position: int) -> 
     return pieces
 
 
-def _is_bound(piece: Piece) -> bool:
+def _is_needed_by_provider(piece: Piece) -> bool:
     """Whether a piece is reasoning that its provider needs back, even without a text."""
     is_named = "id" in piece.part or "reasoning_details" in piece.part
     return piece.kind == REASONING and (piece.signature is not None or is_named)
 
 
-def _reference(part: Part) -> Signature | None:
+def _stored_reasoning_id(part: Part) -> Signature | None:
     """What the AI SDK has of reasoning that OpenAI keeps, as it does unless told otherwise."""
     by_provider = provider_options(part)
     found = object_or_empty(by_provider.get("openai") or by_provider.get("azure"))

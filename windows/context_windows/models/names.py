@@ -91,9 +91,18 @@ def _read_name(name: str) -> Name:
     is_ollama = has_size or tag == "latest" or path[0].startswith(("ollama", "hf.co"))
     model, files = _FILE.subn("", model)
     model, quantizations = _QUANTIZATION.subn("", f"{model}-{tag}" if has_size else model)
+    model = _normalized(model, has_version_tag=tag[:1].isdigit() and not has_size)
+    is_path = len(path) > 1 and (not name.islower() or path[0] in ("", ".", "..", "~"))
+    is_weights = bool(files or quantizations or is_ollama or is_path)
+    plain = model if model == "chat-latest" else _DATE.sub("", model) or model
+    return Name(plain, model, is_weights, is_ollama)
+
+
+def _normalized(model: str, has_version_tag: bool) -> str:
+    """Remove a host's prefixes and version suffixes, and restore the maker's spelling."""
     model = re.sub(r"^(?:[a-z-]+\.)+(?=[a-z])", "", model.replace("deepseek.", "deepseek-"))
     model = _MAKER.sub("", model)
-    if tag[:1].isdigit() and not has_size:
+    if has_version_tag:
         model = re.sub(r"-v?\d$", "", model)  # Bedrock: `-v1:0`
     model = re.sub(r"(?:-v\d)?@(?=\d{8}|\d{4}|latest)", "-", model).partition("@")[0]  # Vertex AI
     for pattern, replacement in _SPELLINGS:
@@ -102,7 +111,4 @@ def _read_name(name: str) -> Name:
         # Gateways write `claude-opus-4.5`, and some `claude-4-opus`.
         model = re.sub(r"^claude-([4-9][\d-]*)-([a-z]+)", r"claude-\2-\1", model.replace(".", "-"))
         model = model.removesuffix("-v1")
-    is_path = len(path) > 1 and (not name.islower() or path[0] in ("", ".", "..", "~"))
-    is_weights = bool(files or quantizations or is_ollama or is_path)
-    plain = model if model == "chat-latest" else _DATE.sub("", model) or model
-    return Name(plain, model, is_weights, is_ollama)
+    return model

@@ -11,7 +11,7 @@ import msgspec
 from context_windows import formats, tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
-from context_windows.formats.reading.usage import UNKNOWN_MODEL
+from context_windows.formats.reading.usage import UNKNOWN_MODEL, TokenUsage
 from context_windows.formats.writing.preamble import (
     deferred_definitions,
     deferring_format,
@@ -66,12 +66,13 @@ def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
     """What the instructions and the tools cost."""
     instructions = msgspec.json.decode(preamble.instructions or b'""')
     texts = [instructions] if isinstance(instructions, str) else [b["text"] for b in instructions]
-    said = MESSAGE_OVERHEAD_TOKENS + sum(tokens.count_text(tokenizer, text) for text in texts)
+    text_tokens = sum(tokens.count_text(tokenizer, text) for text in texts)
+    instruction_tokens = MESSAGE_OVERHEAD_TOKENS + text_tokens if any(texts) else 0
     tools = msgspec.json.decode(preamble.tools or b"[]")
     format = deferring_format(tools)
     loaded = tokens.count_tools(tokenizer, definitions(tools, format))
     deferred = tokens.count_tools(tokenizer, definitions(tools)) - loaded if format else 0
-    return Sizes(said if any(texts) else 0, loaded, deferred, format)
+    return Sizes(instruction_tokens, loaded, deferred, format)
 
 
 def prepare_all(
@@ -100,41 +101,66 @@ def _prepare(
 ) -> PreparedMessage:
     """A client's `token_count` wins over the server's count and is spread over the parts."""
     if message.usage is not None and not message.usage.model:
-        name = model if isinstance(model, str) else model.name
-        named = msgspec.structs.replace(message.usage, model=name or UNKNOWN_MODEL)
-        message = msgspec.structs.replace(message, usage=named)
+        message = _with_usage_model(message, message.usage, model)
     parts = message.parts
     outputs = None
-    shorter: Sequence[Compressed | None] = ()
+    compressed_outputs: Sequence[Compressed | None] = ()
     for part in parts:
         if part["type"] != "text":
-            if strategy.compress and message.token_count is None and not message.open:
-                parts, shorter = _compress(tokenizer, parts, model, strategy.compress)
-            outputs = tokens.count_outputs(tokenizer, parts, model)
-            parts = [shown_part(part) for part in parts]
+            parts, compressed_outputs, outputs = _window_parts(message, tokenizer, model, strategy)
             break
     counted = tokens.count_parts(tokenizer, parts, model)
-    beside: dict[int, int] = {}
+    fixed_tokens: dict[int, int] = {}
     if message.source is not None:
         stored = {"role": message.role, "parts": message.parts, "source": message.source}
-        beside = add_sent_beside(counted, stored, tokenizer, model)
+        fixed_tokens = add_sent_beside(counted, stored, tokenizer, model)
     if deferred:
-        add_loaded_tools(counted, beside, parts, deferred)
+        add_loaded_tools(counted, fixed_tokens, parts, deferred)
     counts = counted
     if message.token_count is not None:
         counts = tokens.distribute(message.token_count, counted)
-    cuts = count_cuts(tokenizer, message.role, parts, counted, counts, beside, model)
-    is_bare = outputs is None and all(without_thoughts(p["text"]) is p["text"] for p in parts)
-    bare = () if is_bare else count_bare(tokenizer, parts, beside, model)
+    cuts = count_cuts(tokenizer, message.role, parts, counted, counts, fixed_tokens, model)
+    is_plain_text = outputs is None and all(without_thoughts(p["text"]) is p["text"] for p in parts)
+    bare = () if is_plain_text else count_bare(tokenizer, parts, fixed_tokens, model)
     needs_digest = has_key or message.id is not None
     prepared = prepare_message(
-        message, counts, outputs, needs_digest, cuts, bare_tokens=bare, compressed=shorter
+        message,
+        counts,
+        outputs,
+        needs_digest,
+        cuts,
+        bare_tokens=bare,
+        compressed=compressed_outputs,
     )
     if strategy.identifiers or strategy.notes:
         prepared = _with_list_costs(prepared, message, tokenizer, strategy)
-    if not message.file_key:
-        return prepared
-    found = typed_files(b"{%b}" % prepared.fields, message.file_key)
+    return _with_files(prepared, message.file_key) if message.file_key else prepared
+
+
+def _with_usage_model(message: NewMessage, usage: TokenUsage, model: Model) -> NewMessage:
+    """The message with its `usage` attributed to `model`."""
+    name = model if isinstance(model, str) else model.name
+    named = msgspec.structs.replace(usage, model=name or UNKNOWN_MODEL)
+    return msgspec.structs.replace(message, usage=named)
+
+
+def _window_parts(
+    message: NewMessage, tokenizer: str, model: Model, strategy: Strategy
+) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None], dict[int, int]]:
+    """Return the message's parts as a window shows them, the `PartInfo.compressed` of each (empty
+    without compression), and the result of `count_outputs`."""
+    parts = message.parts
+    compressed_outputs: Sequence[Compressed | None] = ()
+    # A caller's own count describes the uncompressed message, and an open message may still change.
+    if strategy.compress and message.token_count is None and not message.open:
+        parts, compressed_outputs = _compress(tokenizer, parts, model, strategy.compress)
+    output_tokens = tokens.count_outputs(tokenizer, parts, model)
+    return [shown_part(part) for part in parts], compressed_outputs, output_tokens
+
+
+def _with_files(prepared: PreparedMessage, file_key: str) -> PreparedMessage:
+    """The message with `files` listing the stored files that it refers to."""
+    found = typed_files(b"{%b}" % prepared.fields, file_key)
     files = tuple([FileRef(stub.digest, stub.size_bytes, mime) for stub, mime in found])
     return msgspec.structs.replace(prepared, files=files)
 
@@ -158,26 +184,30 @@ def _compress(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model, compression: Compression
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
     """The parts as a window has them, and `PartInfo.compressed` of each."""
-    shown, shorter = list(parts), list[Compressed | None]([None] * len(parts))
+    shown, compressed_outputs = list(parts), list[Compressed | None]([None] * len(parts))
     for position, part in enumerate(parts):
         new = compressed(part, compression, partial(tokens.count_text, tokenizer))
         if new is not part:
             before, after = (tokens.count_part(tokenizer, each, model) for each in (part, new))
             if after < before:
                 output = encode_json(new[output_field(new)])
-                shown[position], shorter[position] = new, Compressed(output, before - after)
-    return shown, shorter
+                shown[position] = new
+                compressed_outputs[position] = Compressed(output, before - after)
+    return shown, compressed_outputs
 
 
 def count_bare(
-    tokenizer: str, parts: Sequence[Mapping[str, Any]], beside: Mapping[int, int], model: Model
+    tokenizer: str,
+    parts: Sequence[Mapping[str, Any]],
+    fixed_tokens: Mapping[int, int],
+    model: Model,
 ) -> tuple[int, ...]:
     """`PartInfo.bare_tokens` of each part; nothing if none has media."""
     costs = [0] * len(parts)
     for position, part in enumerate(parts):
         if (bare := without_media(part)) is not part:
             (cost,) = tokens.count_parts(tokenizer, [bare], model)
-            costs[position] = cost + beside.get(position, 0)
+            costs[position] = cost + fixed_tokens.get(position, 0)
     return tuple(costs) if any(costs) else ()
 
 
@@ -187,7 +217,7 @@ def count_cuts(
     parts: Sequence[Mapping[str, Any]],
     counted: Sequence[int],
     costs: Sequence[int],
-    beside: Mapping[int, int],
+    fixed_tokens: Mapping[int, int],
     model: Model,
 ) -> tuple[tuple[int, ...], ...]:
     """For each part, the costs of its cuts; nothing if all parts are short. Where a client has
@@ -197,22 +227,22 @@ def count_cuts(
     costs_by_part = []
     for position, (part, count, cost) in enumerate(zip(parts, counted, costs, strict=True)):
         sizes = _cut_sizes(tokenizer, part, model) if cost > WHOLE_TOKENS_MAX and count else []
-        staying = beside.get(position, 0)
+        fixed = fixed_tokens.get(position, 0)
         if sizes and role == "user":
-            sizes = [*_light_cut_sizes(tokenizer, part, count - staying, model), *sizes]
-        costs_by_part.append(tuple(-(-(size + staying) * cost // count) for size in sizes))
+            sizes = [*_light_cut_sizes(tokenizer, part, count - fixed, model), *sizes]
+        costs_by_part.append(tuple(-(-(size + fixed) * cost // count) for size in sizes))
     return tuple(costs_by_part)
 
 
 def _light_cut_sizes(
-    tokenizer: str, part: Mapping[str, Any], whole: int, model: Model
+    tokenizer: str, part: Mapping[str, Any], part_tokens: int, model: Model
 ) -> list[int]:
     """Upper bounds for the tokens of `light_cuts`, from the `whole` part's. Counting what they
     remove takes a seventh of the time of counting what they keep."""
     count = partial(tokens.count_text, tokenizer)
     (markup,) = tokens.count_parts(tokenizer, [{"type": "text", "text": ""}], model)
-    most = whole + markup + SPLIT_WORDS_TOKENS
-    return [most - count(removed) + count(marker) for removed, marker in light_cuts(part)]
+    upper_bound = part_tokens + markup + SPLIT_WORDS_TOKENS
+    return [upper_bound - count(removed) + count(marker) for removed, marker in light_cuts(part)]
 
 
 def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: Model) -> list[int]:
@@ -233,20 +263,20 @@ def add_sent_beside(
 ) -> dict[int, int]:
     """Add the cost of what goes back to a model because it came with the message. Returns the share
     that stays when a part is cut, by position."""
-    staying: dict[int, int] = {}
+    fixed_tokens: dict[int, int] = {}
     for position, sent, replaced in formats.sent_beside(message):
         if isinstance(sent, str):
             more = tokens.count_text(tokenizer, sent) - tokens.count_text(tokenizer, replaced)
         else:
             more = tokens.count_part(tokenizer, {**sent, "type": ""}, model)
-            staying[position] = staying.get(position, 0) + more
+            fixed_tokens[position] = fixed_tokens.get(position, 0) + more
         counts[position] += max(0, more)
-    return staying
+    return fixed_tokens
 
 
 def add_loaded_tools(
     counts: list[int],
-    staying: dict[int, int],
+    fixed_tokens: dict[int, int],
     parts: Sequence[Mapping[str, Any]],
     deferred: Mapping[str, int],
 ) -> None:
@@ -254,4 +284,4 @@ def add_loaded_tools(
     for position, part in enumerate(parts):
         cost = sum(deferred.get(name, 0) for name in referenced_tools(part))
         counts[position] += cost
-        staying[position] = staying.get(position, 0) + cost
+        fixed_tokens[position] = fixed_tokens.get(position, 0) + cost

@@ -139,7 +139,7 @@ class _Options(msgspec.Struct, frozen=True):
 _TEXT = msgspec.json.Decoder(TextMessage)
 
 
-_OWN = msgspec.json.Decoder(MessageBody)
+_NATIVE = msgspec.json.Decoder(MessageBody)
 
 
 _ANY = msgspec.json.Decoder()
@@ -172,18 +172,12 @@ def read_message(data: bytes, field: str) -> NewMessage:
 def checked_message(body: MessageBody, field: str) -> NewMessage:
     """Validate the result of `parse_message`, apart from its size. Raises `InvalidInputError`."""
     role = body.role
-    if role not in ROLES and (len(role) > 32 or not ROLE_CHARACTERS.issuperset(role)):
-        raise InvalidInputError(
-            f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
-        )
+    if role not in ROLES:
+        _check_custom_role(role, field)
     parts, metadata = body.parts, body.metadata or {}
-    if body.erased and (parts or metadata or body.open or body.pinned):
-        raise InvalidInputError(
-            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
-            " a message, DELETE it.",
-            field=f"{field}.erased",
-        )
-    if not parts and not body.erased:
+    if body.erased:
+        _check_tombstone(body, field)
+    elif not parts:
         raise InvalidInputError(f"{field}.parts needs at least one part.", field=f"{field}.parts")
     for index, part in enumerate(parts):
         # Fast path: most parts are plain text. They need no field name for errors.
@@ -198,7 +192,6 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
             field=f"{field}.open",
         )
     usage = parse_usage(body.usage, metadata, field) if body.usage else None
-    is_of_window = body.inserted_at is None and body.usage and not is_summed(body.usage)
     return NewMessage(
         role=role,
         parts=parts,
@@ -209,12 +202,34 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
         source=body.source if parts else None,
         open=body.open is True,
         usage=usage,
-        billed_tokens=usage.input_tokens if usage and is_of_window else 0,
+        billed_tokens=_billed_tokens(body, usage) if usage else 0,
         at_ms=max(0, round(1000 * unix_s(body.inserted_at))) if body.inserted_at else 0,
         seq=body.seq,
         parent=body.parent,
         hidden=body.hidden is True,
     )
+
+
+def _check_custom_role(role: str, field: str) -> None:
+    if len(role) > 32 or not ROLE_CHARACTERS.issuperset(role):
+        raise InvalidInputError(
+            f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
+        )
+
+
+def _check_tombstone(body: MessageBody, field: str) -> None:
+    if body.parts or body.metadata or body.open or body.pinned:
+        raise InvalidInputError(
+            f"{field}.erased is only for a tombstone, which has no parts and no metadata. To erase"
+            " a message, DELETE it.",
+            field=f"{field}.erased",
+        )
+
+
+def _billed_tokens(body: MessageBody, usage: TokenUsage) -> int:
+    """The input tokens of `usage` if they may be the size of one window, otherwise 0."""
+    is_imported = body.inserted_at is not None
+    return 0 if is_imported or is_summed(body.usage or {}) else usage.input_tokens
 
 
 def text_message(data: msgspec.Raw) -> TextMessage | None:
@@ -235,7 +250,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
     problem = ""
     if format is None or format == formats.PARTS:
         try:
-            body = _OWN.decode(data)
+            body = _NATIVE.decode(data)
         except msgspec.ValidationError as error:
             problem = str(error)
         except (msgspec.DecodeError, UnicodeDecodeError):
@@ -243,13 +258,15 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
         else:
             if format is not None or _has_types(body.parts):
                 return _with_checked_source(body) if body.source is not None else body
-    given = decode_inside(data, _ANY, field)
-    if not isinstance(given, dict):
-        raise InvalidInputError(f"{field} must be an object.", field=field)
-    own = msgspec.structs.asdict(_options(given, field)) | {"usage": take_usage(given, field)}
+    given = _decode_object(data, field)
+    options = msgspec.structs.asdict(_take_options(given, field)) | {
+        "usage": take_usage(given, field)
+    }
     if format is None and _is_plain_text(given):
         parts = [{"type": "text", "text": given["content"]}]
-        return MessageBody(given["role"], parts, given.get("metadata"), id=given.get("id"), **own)
+        return MessageBody(
+            given["role"], parts, given.get("metadata"), id=given.get("id"), **options
+        )
     try:
         format = format or _detect_format(given)
         if format == formats.PARTS:
@@ -259,7 +276,16 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
         (read,) = formats.read(given, format)
     except FormatError as error:
         raise _error(error, field) from None
-    return MessageBody(read.role, read.parts, read.metadata, id=read.id, source=read.source, **own)
+    return MessageBody(
+        read.role, read.parts, read.metadata, id=read.id, source=read.source, **options
+    )
+
+
+def _decode_object(data: msgspec.Raw, field: str) -> dict[str, Any]:
+    given = decode_inside(data, _ANY, field)
+    if not isinstance(given, dict):
+        raise InvalidInputError(f"{field} must be an object.", field=field)
+    return given
 
 
 def _has_types(parts: list[dict[str, Any]]) -> bool:
@@ -288,7 +314,7 @@ def _detect_format(given: dict[str, Any]) -> str:
     return "ai-sdk" if format == formats.PARTS and given.get("id") == "" else format
 
 
-def _options(given: dict[str, Any], field: str) -> _Options:
+def _take_options(given: dict[str, Any], field: str) -> _Options:
     """Take the store's own members out of a message."""
     found = {name: given.pop(name) for name in _Options.__struct_fields__ if name in given}
     try:
@@ -320,8 +346,8 @@ def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
         response = object_or_empty(fields.get("response_metadata"))
         model = response.get("model_name") or response.get("model") or response.get("model_id")
         usage = {"model": model, **usage}
-    is_own = "stop_reason" in message
-    given = message.get("usage") if is_own else message.pop("usage", None)
+    is_anthropic = "stop_reason" in message
+    given = message.get("usage") if is_anthropic else message.pop("usage", None)
     if not isinstance(given, dict | None):
         raise InvalidInputError(f"{field}.usage must be an object.", field=f"{field}.usage")
     return given or (usage if isinstance(usage, dict) else None)

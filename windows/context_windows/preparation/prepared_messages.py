@@ -5,6 +5,7 @@ The proposer makes them, so that applying a command needs no tokenizer and parse
 
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
+from operator import attrgetter
 
 import msgspec
 
@@ -20,8 +21,10 @@ from context_windows.messages.parts import (
     is_refused,
     saved_tokens,
 )
-from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.new_messages import NewMessage, Part
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
+
+_part_type = attrgetter("type")
 
 
 class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -87,11 +90,52 @@ def prepare_message(
             describe_part(parts[0], part_tokens[0], output_tokens[0] if output_tokens else 0),
         )
     else:
-        outputs = output_tokens or {}
-        infos = tuple(
-            describe_part(part, part_tokens[position], outputs.get(position, 0))
-            for position, part in enumerate(parts)
-        )
+        infos = _describe_parts(parts, part_tokens, output_tokens)
+    if cut_tokens or bare_tokens:
+        infos = _with_shortened_costs(infos, cut_tokens, bare_tokens)
+    tokens = message.token_count
+    if tokens is None:
+        tokens = MESSAGE_OVERHEAD_TOKENS + sum(part_tokens)
+    if compressed:
+        infos = _with_compressed(infos, compressed)
+        tokens += saved_tokens(infos)
+    id_field = b'"id":%b,' % encode_json(message.id) if message.id is not None else b""
+    content = _content_fields(message)
+    digest = _digest(message, id_field, content) if needs_digest else b""
+    if message.file_key:
+        content += key_field(message.file_key)
+    if message.window_version is not None:
+        # Not part of the digest: a retry may have read the window again.
+        content += b',"window_version":%d' % message.window_version
+    return PreparedMessage(
+        message.role,
+        b'%b%b,"token_count":%d' % (id_field, content, tokens),
+        tokens,
+        infos,
+        digest,
+        message.id,
+        message.pinned or not TOOL_CHANGES.isdisjoint(map(_part_type, infos)),
+        message.window_version,
+        message.open or (message.id is not None and any(map(is_refused, parts))),
+        usage=message.usage,
+        at_ms=message.at_ms,
+        hidden=message.hidden,
+    )
+
+
+def _describe_parts(
+    parts: Sequence[Part], part_tokens: Sequence[int], output_tokens: Mapping[int, int] | None
+) -> tuple[PartInfo, ...]:
+    outputs = output_tokens or {}
+    return tuple(
+        describe_part(part, part_tokens[position], outputs.get(position, 0))
+        for position, part in enumerate(parts)
+    )
+
+
+def _with_shortened_costs(
+    infos: tuple[PartInfo, ...], cut_tokens: Sequence[tuple[int, ...]], bare_tokens: Sequence[int]
+) -> tuple[PartInfo, ...]:
     if cut_tokens:
         infos = tuple(
             msgspec.structs.replace(info, cut_tokens=costs)
@@ -102,54 +146,42 @@ def prepare_message(
             msgspec.structs.replace(info, bare_tokens=bare)
             for info, bare in zip(infos, bare_tokens, strict=True)
         )
-    tokens = message.token_count
-    if tokens is None:
-        tokens = MESSAGE_OVERHEAD_TOKENS + sum(part_tokens)
-    if compressed:
-        infos = tuple(
-            msgspec.structs.replace(info, compressed=form)
-            for info, form in zip(infos, compressed, strict=True)
-        )
-        tokens += saved_tokens(infos)
-    said = b'"role":"%b","parts":%b,"metadata":%b' % (
+    return infos
+
+
+def _with_compressed(
+    infos: tuple[PartInfo, ...], compressed: Sequence[Compressed | None]
+) -> tuple[PartInfo, ...]:
+    return tuple(
+        msgspec.structs.replace(info, compressed=form)
+        for info, form in zip(infos, compressed, strict=True)
+    )
+
+
+def _content_fields(message: NewMessage) -> bytes:
+    """The JSON fields that hold the message's content, without the enclosing braces."""
+    content = b'"role":"%b","parts":%b,"metadata":%b' % (
         message.role.encode(),
-        encode_json(parts),
+        encode_json(message.parts),
         encode_json(message.metadata) if message.metadata else b"{}",
     )
-    if not parts:
-        said += b',"erased":true'
+    if not message.parts:
+        content += b',"erased":true'
     if message.source is not None:
-        said += b',"source":%b' % encode_json(message.source)
-    name = b'"id":%b,' % encode_json(message.id) if message.id is not None else b""
-    digest = b""
-    if needs_digest:
-        asked = b"%b%b|%d|%d%b" % (
-            name,
-            by_digests(said) if message.file_key else said,
-            -1 if message.token_count is None else message.token_count,
-            message.pinned,
-            b"|open" if message.open else b"",
-        )
-        if message.open and message.usage is not None:
-            # Not for others: apps send finished messages again, without the response around them.
-            asked += message.usage.as_json()
-        digest = blake2b(asked, digest_size=16).digest()
-    if message.file_key:
-        said += key_field(message.file_key)
-    if message.window_version is not None:
-        # Not part of the digest: a retry may have read the window again.
-        said += b',"window_version":%d' % message.window_version
-    return PreparedMessage(
-        message.role,
-        b'%b%b,"token_count":%d' % (name, said, tokens),
-        tokens,
-        infos,
-        digest,
-        message.id,
-        message.pinned or not TOOL_CHANGES.isdisjoint([info.type for info in infos]),
-        message.window_version,
-        message.open or (message.id is not None and any(map(is_refused, parts))),
-        usage=message.usage,
-        at_ms=message.at_ms,
-        hidden=message.hidden,
+        content += b',"source":%b' % encode_json(message.source)
+    return content
+
+
+def _digest(message: NewMessage, id_field: bytes, content: bytes) -> bytes:
+    """Compute `PreparedMessage.digest`, which tells a retry from a different message."""
+    hashed = b"%b%b|%d|%d%b" % (
+        id_field,
+        by_digests(content) if message.file_key else content,
+        -1 if message.token_count is None else message.token_count,
+        message.pinned,
+        b"|open" if message.open else b"",
     )
+    if message.open and message.usage is not None:
+        # Usage counts only for open messages, because apps resend finished messages without it.
+        hashed += message.usage.as_json()
+    return blake2b(hashed, digest_size=16).digest()

@@ -100,7 +100,7 @@ def count_text(tokenizer: str, text: str) -> int:
     # The longest texts are counted in a thread, which would wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
-    return _count_on(count, _Counted(), text).tokens
+    return _continue_count(count, _Counted(), text).tokens
 
 
 class _Counted(NamedTuple):
@@ -125,13 +125,13 @@ class Tally:
     """
 
     def __init__(self) -> None:
-        self._former: dict[tuple[str, str], _Counted] = {}
-        self._present: dict[tuple[str, str], _Counted] = {}
+        self._previous: dict[tuple[str, str], _Counted] = {}
+        self._current: dict[tuple[str, str], _Counted] = {}
 
     @contextmanager
     def round(self) -> Iterator[None]:
         """Make `count_text` continue the counts of the round before."""
-        self._former, self._present = self._present, {}
+        self._previous, self._current = self._current, {}
         token = _tally.set(self)
         try:
             yield
@@ -141,24 +141,24 @@ class Tally:
     def count(self, vocabulary: str, text: str) -> int:
         """As `count_text`. A text is known again by its beginning."""
         key = vocabulary, text[:TALLY_CHARS_MIN]
-        known = self._present.get(key) or self._former.get(key) or _Counted()
+        known = self._current.get(key) or self._previous.get(key) or _Counted()
         if known.text != text:
-            known = _count_on(short_counter(vocabulary), known, text)
-        self._present[key] = known
+            known = _continue_count(short_counter(vocabulary), known, text)
+        self._current[key] = known
         return known.tokens
 
 
 _tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
 
 
-def _count_on(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
+def _continue_count(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
     """Count the successor of a known text. Its slices are the same as if no text were known."""
-    former, _, shared, start, position, total = known
-    if not text.startswith(former[:shared]):
+    previous, _, shared, start, position, total = known
+    if not text.startswith(previous[:shared]):
         shared = start = position = total = 0
     # What two forms share, the next one has too. What follows, such as the end of a JSON, may move.
-    while shared < len(former) and text.startswith(former[shared : shared + 32], shared):
-        shared = min(shared + 32, len(former))
+    while shared < len(previous) and text.startswith(previous[shared : shared + 32], shared):
+        shared = min(shared + 32, len(previous))
     while start + SLICE_CHARS_MAX < shared:
         start = _slice_end(text, start)
         total, position = total + count(text[position:start]), start
@@ -370,10 +370,10 @@ def distribute(total: int, weights: Sequence[int]) -> list[int]:
     if not weights:
         return []
     parts = list(weights) if any(weights) else [1] * len(weights)
-    whole = sum(parts)
-    shares = [total * part // whole for part in parts]
+    weight_sum = sum(parts)
+    shares = [total * part // weight_sum for part in parts]
     by_remainder = sorted(
-        range(len(parts)), key=lambda position: (-(total * parts[position] % whole), position)
+        range(len(parts)), key=lambda position: (-(total * parts[position] % weight_sum), position)
     )
     for position in by_remainder[: total - sum(shares)]:
         shares[position] += 1

@@ -196,8 +196,8 @@ def measure(media: Media) -> int:
 
 
 def _document_measures(content: bytes) -> Measures:
-    is_whole = b"%PDF" in content[:1024] and b"%%EOF" in content.rstrip(b"\0")[-TRAILER_BYTES:]
-    pages = pdf_pages(content) if is_whole else UNREADABLE
+    is_complete = b"%PDF" in content[:1024] and b"%%EOF" in content.rstrip(b"\0")[-TRAILER_BYTES:]
+    pages = pdf_pages(content) if is_complete else UNREADABLE
     if pages is None:
         return Measures(streams=max(1, content.count(b"endstream")))
     return Measures(pages=_limited(max(0, pages)))

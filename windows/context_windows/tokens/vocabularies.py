@@ -138,8 +138,8 @@ class Estimate:
 
     def of(self, text: str, tokens: int) -> int:
         """The estimate for a text that has so many tokens in `vocabulary`."""
-        beyond = 0 if text.isascii() else len(text.encode(errors="surrogatepass")) - len(text)
-        return tokens + -(-max(0, 2 * tokens - beyond) * self.surcharge_percent // 200)
+        extra_bytes = 0 if text.isascii() else len(text.encode(errors="surrogatepass")) - len(text)
+        return tokens + -(-max(0, 2 * tokens - extra_bytes) * self.surcharge_percent // 200)
 
 
 ESTIMATES: dict[str, Estimate] = {
