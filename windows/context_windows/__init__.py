@@ -6,7 +6,7 @@
     answer = openai.chat.completions.create(model="gpt-5.2", **window.request)
 
 `fit`, `count` and `convert` need no server and no network, and may be called from any thread and
-in a forked process. The public interface is the names below, and the module `responses`. The
+in a forked process. The names below and the module `responses` are the public interface. All
 other modules are shared with the server of Context Store, and may change with any release.
 """
 

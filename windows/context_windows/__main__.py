@@ -1,4 +1,4 @@
-"""The command `context-windows`."""
+"""The entry point of the `context-windows` command."""
 
 import argparse
 import sys
@@ -7,7 +7,7 @@ from context_windows.errors import WindowError
 
 
 def main() -> None:
-    """Exits with a sentence that says what to do if the command fails."""
+    """Run the command. If it fails, exit with a message that tells the user what to do."""
     try:
         from context_windows.replay import command
     except ModuleNotFoundError as error:

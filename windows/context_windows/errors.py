@@ -1,6 +1,6 @@
-"""The errors of the library. Each has a code, a sentence that says what to do, and details.
+"""The library's exceptions. Each has a code, a message that explains what to do, and details.
 
-The server sends them as they are, and derives its own errors from `WindowError`.
+The server returns them to its clients unchanged, and derives its own errors from `WindowError`.
 """
 
 from collections.abc import Mapping
@@ -8,8 +8,11 @@ from typing import Any
 
 
 class WindowError(Exception):
-    """The base class of the library's errors. `code` is stable, in snake_case; `message` says what
-    to do; `details` can be encoded as JSON."""
+    """The base class of the library's errors.
+
+    `code` is a stable identifier in snake_case, `message` explains what to do, and `details` holds
+    further facts that can be encoded as JSON.
+    """
 
     code = "refused"
 
@@ -20,7 +23,8 @@ class WindowError(Exception):
 
 
 class InvalidInputError(WindowError, ValueError):
-    """An argument or a message has an invalid value. `details["field"]` is its path."""
+    """An argument or a message has an invalid value. `details["field"]` is the path of that value,
+    such as `messages[3].content`."""
 
     code = "invalid_request"
 
@@ -38,6 +42,6 @@ class InvalidPolicyError(WindowError, ValueError):
 
 
 class InvalidFileError(WindowError, ValueError):
-    """A file cannot be read, or has no conversations."""
+    """An input file cannot be read, or contains no conversations."""
 
     code = "invalid_file"

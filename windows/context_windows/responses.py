@@ -1,7 +1,8 @@
 """Public helpers for a proxy that serves OpenAI's Responses API through Chat Completions.
 
-`fit(items, format="openai")` turns Responses items into chat messages. These functions cover the
-rest, so that the proxy reads items, names tools and carries signatures exactly as `fit` does.
+`fit(items, format="openai")` converts Responses items to chat messages. The functions here cover
+the proxy's other needs, so that it validates items, names tools and passes on reasoning signatures
+exactly as `fit` does.
 """
 
 from typing import Any
@@ -28,14 +29,15 @@ _FORMAT = "openai-responses"
 
 
 def checked_item(item: dict[str, Any]) -> dict[str, Any]:
-    """A copy of an item with only the fields that the Responses API has. The item needs a `type`.
+    """Validate a Responses API item, and return a copy with only the fields that this API defines.
 
-    This removes null fields, and the library's own fields such as `pinned`, which a proxy's callers
-    must not set. Raises `InvalidInputError`, whose `details["field"]` is a path inside the item.
+    The item must have a `type`. Null fields are removed, and so are the library's own fields such
+    as `pinned`, which a proxy's callers must not set. Raises `InvalidInputError`, whose
+    `details["field"]` is a path inside the item.
     """
     fields = format_fields(item, _FORMAT) | {"id", "role"}
     if item["type"] == "message":
-        fields.remove("name")  # Only calls have one.
+        fields.remove("name")  # Only tool calls have a name.
     kept = {name: value for name, value in item.items() if name in fields and value is not None}
     try:
         parse_message(kept)

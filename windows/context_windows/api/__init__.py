@@ -1,9 +1,9 @@
 """The functions that applications call: a list of messages in, a request out.
 
-A call passes through these files:
+A call passes through these modules:
 
-1. `settings` checks its arguments, and `sdk_objects` turns its messages into JSON.
-2. `windows` finds the longest beginning of the history in the `cache`, and replays the rest.
-3. `request_writer` writes the new end of the window in the format of the SDK.
-4. `results` is what the caller gets.
+1. `settings` validates the arguments, and `sdk_objects` converts the messages to JSON.
+2. `windows` looks up the longest cached prefix of the history, and appends the remaining messages.
+3. `request_writer` renders the new messages of the window in the SDK's format.
+4. `results` defines what the caller gets back.
 """

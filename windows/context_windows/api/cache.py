@@ -1,4 +1,4 @@
-"""Remembers the work of recent calls, so that the next one pays only for what is new."""
+"""Caches the work of recent calls, so that the next call processes only new messages."""
 
 import threading
 from collections import OrderedDict
@@ -8,15 +8,15 @@ from typing import Any
 from context_windows.api.forks import delaying_forks
 
 ENTRY_BYTES = 250
-"""The memory of an entry without its value."""
+"""The memory overhead of one cache entry, not counting its value."""
 
 
 class Cache:
-    """Holds the token counts of messages and the windows of histories, in about `bytes_max` bytes
-    of memory. The least recently used entries leave first. Safe from any thread.
+    """A thread-safe LRU cache of token counts and windows, limited to about `bytes_max` bytes.
 
-    A cache only saves time: it never changes a result. It has the text of messages until they are
-    pushed out or `clear` is called. `Cache(0)` keeps nothing."""
+    A cache only saves time; it never changes a result. It holds the text of messages in memory
+    until their entries are evicted or `clear` is called. `Cache(0)` disables caching.
+    """
 
     def __init__(self, bytes_max: int = 64 << 20) -> None:
         self._bytes_max = bytes_max
@@ -26,17 +26,18 @@ class Cache:
 
     @property
     def size_bytes(self) -> int:
-        """An estimate of the memory that the entries take."""
+        """The estimated memory that the cached entries use, in bytes."""
         return self._size_bytes
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all entries from the cache."""
         with delaying_forks(), self._lock:
             self._entries.clear()
             self._size_bytes = 0
 
     def get(self, key: bytes) -> Any:
-        """The value of a key, or None. Values never change."""
+        """Return the value for `key`, or None. Cached values are shared, and must not be
+        modified."""
         with self._lock:
             if key not in self._entries:
                 return None
@@ -44,8 +45,10 @@ class Cache:
             return self._entries[key][0]
 
     def supersede(self, keys: Iterable[bytes]) -> Any:
-        """The value of the first of the keys that has one, or None. The caller is about to store a
-        better entry, so this one becomes the first to leave."""
+        """Return the value of the first of `keys` that is cached, or None.
+
+        The entry is marked to be evicted first, because the caller is about to store a newer one.
+        """
         with self._lock:
             if (key := next(filter(self._entries.__contains__, keys), None)) is None:
                 return None
@@ -65,4 +68,4 @@ class Cache:
 
 
 CACHE = Cache()
-"""The cache of all calls that name no other."""
+"""The process-wide cache that `fit`, `count` and `convert` use by default."""

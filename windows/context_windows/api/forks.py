@@ -1,13 +1,13 @@
-"""Makes `os.fork` wait for the library's calls in other threads.
+"""Makes `os.fork` wait until no other thread is inside a call to the library.
 
-A child process has only the thread that forked. A lock that another thread held stays locked there
-for good, and what that thread was changing stays half-changed. A call takes more locks than the
-library's own: those of lazy imports, of `cached_property` in Python 3.11, and of tiktoken. So a
-fork waits until no call runs, and new calls wait for the fork.
+A child process inherits only the thread that forked. A lock that another thread held stays locked
+forever in the child, and data that it was changing stays half-changed. Resetting our own locks is
+not enough, because a call also takes the locks of lazy imports, of `cached_property` in Python
+3.11, and of tiktoken. So a fork waits for running calls, and new calls wait for the fork.
 """
 
-# A fork runs the newest hooks first. Ours must precede that of logging, which takes a lock that a
-# running call may need.
+# Fork hooks run in reverse order of registration. Importing logging first makes our hook run before
+# logging's, which takes a lock that a running call may need.
 import logging  # noqa: F401
 import os
 import threading
@@ -15,15 +15,16 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 _entrance = threading.RLock()
-"""Held during a fork, so that no call begins."""
+"""The lock that is held during a fork, so that no new library call can start."""
 
 _calls: dict[int, AbstractContextManager[bool]] = {}
-"""For each thread that is in a call, a lock that it holds until the call ends."""
+"""Maps each thread that is inside a library call to a lock that it holds until the call ends."""
 
 
 @contextmanager
 def delaying_forks() -> Iterator[None]:
-    """No other thread forks inside this block. Any number of threads can be in it at once."""
+    """Make `os.fork` in other threads wait until this block ends. Any number of threads can be
+    inside the block at once."""
     thread = threading.get_ident()
     if thread in _calls:
         yield

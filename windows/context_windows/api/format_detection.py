@@ -1,4 +1,4 @@
-"""Chooses the format of the request when the caller names none: the format of the history."""
+"""Detects the format of a history, which becomes the request's format if the caller names none."""
 
 from collections.abc import Iterable, Mapping
 
@@ -10,11 +10,12 @@ from context_windows.errors import InvalidInputError
 from context_windows.formats.reading.hints import is_plain_text
 
 FormatsSeen = Mapping[str, int]
-"""The formats in a history, each with the position of its first message."""
+"""Maps each message format found in a history to the index of its first message."""
 
 
 def with_formats_of(seen: FormatsSeen, messages: Iterable[GivenMessage]) -> FormatsSeen:
-    """`seen`, with the formats of further messages. These must be valid."""
+    """Return a copy of `seen` with the formats of `messages` added. The messages must already be
+    validated."""
     found = dict(seen)
     for given in messages:
         message = msgspec.json.decode(given.json)
@@ -24,9 +25,9 @@ def with_formats_of(seen: FormatsSeen, messages: Iterable[GivenMessage]) -> Form
 
 
 def chosen_format(seen: FormatsSeen, default: str) -> str:
-    """The one format of a history, or `default` if it has only plain text. Raises
-    `InvalidInputError` if it has several."""
-    # The store's own format belongs to no SDK, so it says nothing about the caller's.
+    """Return the format that a history is written in, or `default` if it is only plain text. Raises
+    `InvalidInputError` if the history mixes the formats of several SDKs."""
+    # The store's own format belongs to no SDK, so it does not reveal the caller's SDK.
     of_sdks = [format for format in seen if format != formats.PARTS]
     if len(of_sdks) > 1:
         first, second = of_sdks[:2]

@@ -1,4 +1,4 @@
-"""`fit`, `count` and `convert`."""
+"""The library's public functions: `fit`, `count` and `convert`."""
 
 import warnings
 from collections.abc import Iterable
@@ -24,8 +24,9 @@ from context_windows.models.profiles import ModelProfile, Tokenizer
 
 
 class FitWarning(UserWarning):
-    """The request may not be what you want: it is above its budget, the question was shortened, the
-    model is unknown, or a message looks wrong. The text says what to do."""
+    """Warns that the request may not be what you want: it exceeds its budget, the last question was
+    truncated, the model is unknown, or a message looks wrong. The warning's text explains what to
+    do."""
 
 
 @overload
@@ -95,42 +96,44 @@ def fit(
     warn: bool = True,
     cache: Cache = CACHE,
 ) -> FittedWindow[Any]:
-    """Choose what a model gets of a conversation, and write it as a request that the model accepts.
+    """Fit a conversation into a token budget, and return it as a request that the model accepts.
 
-    Pass the whole history each time. The result depends only on the arguments, and between two
-    compactions it only grows at its end, so the provider's prompt cache holds across calls and
-    processes. It is the window of a Context Store to which the messages were appended one by one.
+    Pass the whole history each time. The result depends only on the arguments. Between two
+    compactions the request only grows at its end, so the provider's prompt cache stays valid across
+    calls and processes. A Context Store server returns the same window if the messages are appended
+    to it one by one.
 
     Args:
         messages: The history, oldest first. Each element is a dictionary, a message or a whole
             response of OpenAI, Anthropic, Gemini, Bedrock, the AI SDK or LangChain. With a
-            `format`, they may be mixed. A dictionary with `"pinned": True` always stays. Nothing
-            in it is changed.
+            `format`, they may be mixed. A dictionary with `"pinned": True` is never evicted. The
+            messages that you pass are not modified.
         model: The model that gets the request, by any of its names.
         budget: The maximum size of the request in tokens, with instructions and tools. By default
-            it is the model's context size without room for an answer, and below the size at which
-            its price rises. With `UNLIMITED`, only the policy's own limits remove messages.
-        policy: What leaves the window: `auto`, `last_n`, `semantic` or `manual`. With options, and
-            for `skip_parts`: `{"strategy": "auto", "config": {"keep_first": 1}}`.
+            it is the model's context size minus room for the response, and stays below the size at
+            which the price rises. With `UNLIMITED`, only the policy's limits remove messages.
+        policy: How to choose what is evicted: `auto`, `last_n`, `semantic` or `manual`. To set
+            options or use `skip_parts`, pass a dictionary such as
+            `{"strategy": "auto", "config": {"keep_first": 1}}`.
         format: The SDK that the request is for: `openai`, `openai-responses`, `anthropic`,
             `gemini`, `bedrock`, `ai-sdk`, `ai-sdk-model`, `langchain` or `parts`. Pass LangChain's
             messages through its `messages_from_dict`. By default it is the format of `messages`.
             If they are only plain text, it is `anthropic` for Claude, and otherwise `openai`.
-        instructions: The system prompt, as a text or a list of text blocks. System messages at the
-            beginning of the history stay too.
+        instructions: The system prompt, as a string or a list of text blocks. System messages at
+            the beginning of the history are kept too.
         tools: The definitions of the tools, in the format of any SDK.
         model_family: The real name of the model, if `model` is an alias or a deployment.
         model_profile: Your own description of the model, in place of the one in our table.
-        tokenizer: What counts the tokens, such as `o200k_base`. By default the model decides.
+        tokenizer: The tokenizer to count with, such as `o200k_base`; by default the model's.
         trigger_ratio: The share of the budget above which the window is compacted; by default 1.
-        target_ratio: The share that a compaction leaves; by default 0.5. A higher one keeps more,
-            but breaks the prompt cache more often.
-        images_max: The number of images that your server takes in a request, if it has a limit.
-            Older ones are replaced by a note. The limits of hosted models are known.
-        cache_marks: Whether the request gets marks for the prompt cache, if the model caches only
-            what is marked: Claude, Nova, and GPT from 5.6 on. Marks in your messages always stay.
-        warn: Whether to raise a `FitWarning` for each of the result's `warnings`.
-        cache: Where the work of earlier calls is remembered.
+        target_ratio: The share of the budget that remains in use after a compaction; by default
+            0.5. A higher value keeps more messages, but breaks the prompt cache more often.
+        images_max: The maximum number of images that your server accepts in a request, if any.
+            Older images are replaced by a note. The limits of hosted models are known.
+        cache_marks: Whether to add prompt cache breakpoints for the models that need them: Claude,
+            Nova, and GPT from 5.6 on. Breakpoints in your messages are always kept.
+        warn: Whether to issue a `FitWarning` for each of the result's `warnings`.
+        cache: The cache that holds the work of earlier calls.
 
     Raises:
         InvalidInputError: A message or an argument is invalid, or the model's size is unknown and
@@ -178,11 +181,11 @@ def count(
     tokenizer: Tokenizer | None = None,
     cache: Cache = CACHE,
 ) -> int:
-    """The number of input tokens of a request with all these messages.
+    """Count the input tokens of a request that contains all these messages.
 
-    It includes tool calls, media and the markup of each message. Every message counts, also a tool
-    result without its call, unless it has `"hidden": True`. For a model whose tokenizer is not
-    public, such as Claude, it is an estimate. The arguments and errors are those of `fit`.
+    The count includes tool calls, media and the markup of each message. Every message is counted,
+    even a tool result without its call, unless it has `"hidden": True`. For a model whose tokenizer
+    is not public, such as Claude, the count is an estimate. See `fit` for the arguments and errors.
     """
     elements = list_elements(messages)
     with delaying_forks():
@@ -262,13 +265,13 @@ def convert(
     model_profile: ModelProfile | None = None,
     cache: Cache = CACHE,
 ) -> FittedWindow[Any]:
-    """Write all these messages as a request for another SDK, without a budget.
+    """Convert messages to a request for another SDK, without applying a token budget.
 
         request = convert(chat, format="anthropic").request
         anthropic.messages.create(model=model, max_tokens=1024, **request)
 
-    `omitted` of the result names what the format or the `model` cannot take. The arguments and
-    errors are those of `fit`.
+    The result's `omitted` lists anything that the format or the `model` does not support. See `fit`
+    for the arguments and errors.
     """
     window = fit(
         messages,
@@ -288,6 +291,6 @@ def convert(
 
 
 def _warn(texts: Iterable[str]) -> None:
-    """Issue the warnings at the line that has called the public function."""
+    """Issue each text as a `FitWarning`, attributed to the line that called the public function."""
     for text in texts:
         warnings.warn(text, FitWarning, stacklevel=3)

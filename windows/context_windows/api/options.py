@@ -1,6 +1,8 @@
-"""The types of the arguments of `fit` and `convert`. docs/using/policies.md explains the policies.
+"""The argument types of `fit` and `convert`.
 
-policy: Policy = {"strategy": "last_n", "config": {"limit": 60}}
+docs/using/policies.md explains the policies. For example:
+
+    policy: Policy = {"strategy": "last_n", "config": {"limit": 60}}
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,112 +12,123 @@ from context_windows.api.cache import Cache
 from context_windows.models.profiles import ModelProfile, Tokenizer
 
 Instructions = str | Sequence[object]
-"""A system prompt: a text, or a list of text blocks such as Anthropic's."""
+"""A system prompt: a string, or a list of text blocks such as Anthropic's."""
 
 Tools = Sequence[object] | Mapping[str, object]
 """Tool definitions in the format of any SDK: a list, or the AI SDK's mapping by name."""
 
 
 class SkipPartsOption(TypedDict, total=False):
-    """Settings for leaving some types of parts out of old messages."""
+    """Settings for dropping certain types of content, such as reasoning, from old messages."""
 
     kinds: Required[list[str]]
-    """The beginnings of the parts' types, such as `reasoning`."""
+    """The types of message parts to drop, such as `reasoning`. Each entry is matched as a
+    prefix."""
     keep_last: int
-    """The number of newest messages that stay whole; by default 0."""
+    """The number of newest messages that keep all their parts; by default 0."""
 
 
 class ClearMediaOption(TypedDict, total=False):
     """Settings for replacing old media with a note."""
 
     keep_last: int
-    """The number of newest parts with media that stay; by default 3."""
+    """The number of newest message parts with media that are not cleared; by default 3."""
 
 
 class ClearToolResultsOption(TypedDict, total=False):
     """Settings for replacing old tool results with a placeholder."""
 
     keep_last: int
-    """The number of newest results that stay; by default 3."""
+    """The number of newest tool results that are not cleared; by default 3."""
     exclude_tools: list[str]
-    """The names of tools whose results always stay."""
+    """The names of tools whose results are never cleared."""
     clear_at_least: int
     """Nothing is cleared if that would free fewer tokens than this; by default 0."""
 
 
 class StrategyConfig(TypedDict, total=False):
-    """The options that every strategy takes."""
+    """The options that every compaction strategy accepts."""
 
     keep_first: int
-    """The number of first messages that always stay, not counting system messages; 0 to 100."""
+    """The number of messages at the start of the conversation that are never evicted, not counting
+    system messages; 0 to 100."""
     keep_question: bool
-    """Whether those first messages are shortened before a long last question is."""
+    """Whether the `keep_first` messages are truncated to make room for a long last user message. By
+    default, that user message is truncated first."""
     identifiers: bool
-    """Whether the window lists the ids, paths and similar values of messages that have left it."""
+    """Whether the window includes a list of the ids, paths and similar values from evicted
+    messages."""
     compress: Literal["json", "toon"] | None
-    """Rewrites JSON in tool results as minified JSON, or as the smaller of that and TOON."""
+    """How to compress JSON in tool results: `json` minifies it, and `toon` picks the smaller of
+    minified JSON and TOON (Token-Oriented Object Notation)."""
     skip_parts: SkipPartsOption | None
-    """Leaves parts out of old messages before whole turns are removed."""
+    """Drops the given types of parts from old messages before whole turns are evicted."""
     clear_media: bool | ClearMediaOption
-    """Replaces old images, files, sound and video with a note before whole turns are removed."""
+    """Replaces old images, files, audio and video with a note before whole turns are evicted."""
     clear_tool_results: bool | ClearToolResultsOption
-    """Replaces old tool results with a placeholder before whole turns are removed."""
+    """Replaces old tool results with a placeholder before whole turns are evicted."""
 
 
 class AutoConfig(StrategyConfig, total=False):
-    """The options of `auto`, which keeps the user's words, the current task and the plan."""
+    """The options of the strategy `auto`, which keeps the user's messages, the current task and the
+    plan."""
 
     cache_lifetime_s: int
-    """After a longer pause between two messages, the provider's cache has expired, so the window is
-    compacted early. The default is 300 seconds, and 0 turns this off."""
+    """The lifetime of the provider's prompt cache, in seconds. After a longer pause between two
+    messages the cache has expired anyway, so the window is compacted early. The default is 300, and
+    0 turns this off."""
     exclude_tools: list[str]
-    """The names of tools whose results always stay, such as one that loads a skill."""
+    """The names of tools whose results are always kept, such as a tool that loads a skill."""
 
 
 class LastNConfig(StrategyConfig, total=False):
-    """The options of `last_n` and `semantic`, which remove the oldest turns."""
+    """The options of the strategies `last_n` and `semantic`, which evict the oldest turns."""
 
     limit: int | None
-    """The maximum number of messages, not counting system messages and the last question."""
+    """The maximum number of messages in the window, not counting system messages and the last
+    question."""
 
 
 class SkipPartsConfig(LastNConfig, SkipPartsOption):
-    """The options of `skip_parts`, which first leaves parts out of old messages."""
+    """The options of the strategy `skip_parts`, which drops parts from old messages before it
+    evicts turns."""
 
 
 class AutoPolicy(TypedDict):
-    """The default strategy with options. `agent` is another name for it."""
+    """A policy with the default strategy, `auto`, and its options. `agent` is an alias of
+    `auto`."""
 
     strategy: Literal["auto", "agent"]
     config: NotRequired[AutoConfig]
 
 
 class LastNPolicy(TypedDict):
-    """A strategy that removes the oldest turns. `semantic` keeps their key sentences as notes."""
+    """A policy that evicts the oldest turns. `semantic` also keeps their key sentences as notes."""
 
     strategy: Literal["last_n", "semantic"]
     config: NotRequired[LastNConfig]
 
 
 class SkipPartsPolicy(TypedDict):
-    """The strategy that leaves parts out of old messages before it removes turns."""
+    """A policy that drops certain types of parts from old messages before it evicts turns."""
 
     strategy: Literal["skip_parts"]
     config: SkipPartsConfig
 
 
 class ManualPolicy(TypedDict):
-    """The strategy for apps that write their own summaries when `needs_compaction` is true."""
+    """A policy for applications that write their own summaries when `needs_compaction` is true."""
 
     strategy: Literal["manual"]
     config: NotRequired[StrategyConfig]
 
 
 PolicyName = Literal["auto", "agent", "last_n", "semantic", "manual"]
-"""A strategy that needs no options."""
+"""The name of a compaction strategy that can be used without options."""
 
 Policy = PolicyName | AutoPolicy | LastNPolicy | SkipPartsPolicy | ManualPolicy
-"""What leaves a window when it is full: the name of a strategy, or a strategy with options."""
+"""Decides what is evicted when a window is full: either the name of a strategy, or a strategy with
+options."""
 
 
 class ConvertOptions(TypedDict, total=False):
@@ -129,7 +142,7 @@ class ConvertOptions(TypedDict, total=False):
 
 
 class FitOptions(ConvertOptions, total=False):
-    """The optional arguments of `fit` other than `format`. Its docstring explains them."""
+    """The optional arguments of `fit` other than `format`. See `fit` for their meaning."""
 
     budget: int | None
     policy: Policy

@@ -1,7 +1,7 @@
-"""The type of `FittedWindow.request` for each format: the arguments of that SDK's call.
+"""The type of `FittedWindow.request` for each format: the keyword arguments of that SDK's call.
 
-The SDKs' own types are imported only by type checkers, which treat them as unknown if the SDK is
-not installed. They let a checker notice a request that is passed to the wrong SDK.
+The SDKs' own types let a type checker catch a request that is passed to the wrong SDK. They are
+imported only during type checking, and are treated as unknown if the SDK is not installed.
 """
 
 from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict
@@ -23,18 +23,18 @@ Format = Literal[
     "langchain",
     "parts",
 ]
-"""The name of a message format. `parts` is that of Context Store itself."""
+"""The name of a message format. `parts` is Context Store's own format."""
 
 
 class OpenAIRequest(TypedDict):
-    """The format `openai`, for `chat.completions.create`."""
+    """The arguments for OpenAI's `chat.completions.create`, returned for the format `openai`."""
 
     messages: "list[ChatCompletionMessageParam]"
     tools: NotRequired["list[ChatCompletionToolUnionParam]"]
 
 
 class OpenAIResponsesRequest(TypedDict):
-    """The format `openai-responses`, for `responses.create`."""
+    """The arguments for OpenAI's `responses.create`, returned for the format `openai-responses`."""
 
     instructions: NotRequired[str]
     input: "list[ResponseInputItemParam]"
@@ -42,7 +42,7 @@ class OpenAIResponsesRequest(TypedDict):
 
 
 class AnthropicRequest(TypedDict):
-    """The format `anthropic`, for `messages.create`."""
+    """The arguments for Anthropic's `messages.create`, returned for the format `anthropic`."""
 
     system: NotRequired["list[TextBlockParam]"]
     messages: "list[MessageParam]"
@@ -50,15 +50,15 @@ class AnthropicRequest(TypedDict):
 
 
 class GeminiRequest(TypedDict):
-    """The format `gemini`, for `models.generate_content`."""
+    """The arguments for Gemini's `models.generate_content`, returned for the format `gemini`."""
 
     contents: "ContentListUnionDict"
     config: "GenerateContentConfigDict"
-    """Holds the instructions and the tools. Add your own options to it."""
+    """The generation config with the instructions and the tools. Add your own options to it."""
 
 
 class BedrockRequest(TypedDict):
-    """The format `bedrock`, for boto3's `converse`."""
+    """The arguments for boto3's `converse`, returned for the format `bedrock`."""
 
     system: list[Any]
     messages: list[Any]

@@ -1,4 +1,5 @@
-"""Writes a window as a request, and only its new end if the last request had the same beginning."""
+"""Renders a window as a request. If the previous request began the same way, only the new messages
+are rendered."""
 
 from typing import Any, NamedTuple
 
@@ -17,34 +18,38 @@ _decode_written = msgspec.json.Decoder(formats.Written).decode
 
 
 class Finalized(NamedTuple):
-    """The beginning of a request, which later messages do not change. It is kept as JSON, so that
-    each caller gets objects of its own."""
+    """The rendered prefix of a request, which later messages cannot change. It is cached as JSON,
+    so that each caller gets fresh objects."""
 
     origin: tuple[bytes, tuple[Rewrite, ...]]
-    """The `request_key` and the rewrites that it was written for."""
+    """The `Settings.request_key` and the window's rewrites (its changes to earlier messages) at the
+    time of rendering. The prefix can be reused only while both are unchanged."""
     writer: formats.Writer
-    """It stands behind the `items`."""
+    """The writer's state after rendering `items`."""
     items: tuple[Item, ...] = ()
+    """The window's messages that this prefix covers."""
     written: tuple[bytes, ...] = ()
-    """What each call has added."""
+    """The rendered prefix as JSON chunks, one for each call that extended it."""
 
     @property
     def size_bytes(self) -> int:
-        """Its memory, without the items."""
+        """The estimated memory of this prefix in bytes, not counting `items`."""
         return sum(map(len, self.written)) + 50 * len(self.written) + self.writer.size_bytes
 
 
 def write_request(
     window: Checkpoint, settings: Settings, known: Finalized | None
 ) -> tuple[formats.ProviderWindow, Finalized]:
-    """The request for a window, and the beginning that the next call can use. `known` is that of
-    an earlier window."""
+    """Render a window as a request, and return it with the prefix that the next call can reuse.
+
+    `known` is the prefix from an earlier call. It is reused if it still matches the window.
+    """
     origin = settings.request_key(), window.rewrites
     if known is None or known.origin != origin or window.items[: len(known.items)] != known.items:
         known = Finalized(origin, _begin(settings, window.rewrites))
     new = window.items[len(known.items) :]
     step = known.writer.write(_decode(b"[%b]" % b",".join([item.body for item in new])))
-    if step is None:  # The new messages change what was settled.
+    if step is None:  # The new messages change the finalized prefix, so start over.
         return write_request(window, settings, None)
     finalized = known.written
     if step.finalized != formats.Written():
@@ -59,7 +64,8 @@ def write_request(
 
 
 def preamble_fields(settings: Settings) -> dict[str, Any]:
-    """The instructions and the tools as they were given, each only if it was."""
+    """The `instructions` and `tools` as the caller gave them. An argument that was not given is
+    left out."""
     texts = {"instructions": settings.preamble.instructions, "tools": settings.preamble.tools}
     return {name: _decode(json) for name, json in texts.items() if json}
 

@@ -1,4 +1,4 @@
-"""What `fit` and `convert` return."""
+"""The types that `fit` and `convert` return."""
 
 from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar, cast
 
@@ -12,37 +12,43 @@ Request_co = TypeVar("Request_co", covariant=True)
 Removal = Literal[
     "evicted", "skipped", "replaced", "shortened", "cleared", "partial", "blank", "hidden"
 ]
-"""What has happened to a message that the window lacks, in whole or in part."""
+"""The reason why a message is missing from the window, in whole or in part."""
 
 OmissionCode = Removal | FormatChange
-"""The kind of an `Omission`. docs/using/library.md and docs/using/formats.md explain each."""
+"""The machine-readable kind of an `Omission`. docs/using/library.md and docs/using/formats.md
+explain each code."""
 
 _ARGUMENTS = ("system", "instructions", "messages", "input", "tools", "toolConfig")
 
 
 class Omission(TypedDict):
-    """A way in which a request differs from the messages that were given."""
+    """One difference between the request and the messages that were passed in, such as an evicted
+    or truncated message."""
 
     index: int | None
-    """The position of the message in the caller's list. None for the instructions and the tools."""
+    """The index of the message in the caller's list. None for the instructions and the tools."""
     seq: int | None
-    """Its number from 1 on, by which placeholders in the request name it."""
+    """The message's sequence number, starting at 1. Placeholders in the request refer to messages
+    by this number."""
     part: int | None
-    """The position of the part in the message, or of the tool. None for the whole message."""
+    """The index of the affected part in the message, or of the affected tool. None if the whole
+    message is affected."""
     code: OmissionCode
-    """What happened, for programs: `evicted`, `shortened`, and the others that the manual lists."""
+    """A machine-readable code for what happened, such as `evicted` or `shortened`. The manual lists
+    all codes."""
     why: str
-    """The same for people. The wording may change."""
+    """A human-readable explanation of what happened. The wording may change between releases."""
     setting: NotRequired[Literal["instructions", "tools"]]
-    """`instructions` or `tools`, if the entry is about one of them."""
+    """The affected argument, if this entry is about the instructions or the tools instead of a
+    message."""
 
 
 class FittedWindow(Generic[Request_co]):
-    """A request that fits a model, and facts about what it leaves out.
+    """A request that fits a model's token budget, with a report of what was left out.
 
         client.chat.completions.create(model=model, **window.request)
 
-    All values are new objects, so the caller may change them.
+    All values are new objects, so the caller may modify them.
     """
 
     def __init__(
@@ -66,35 +72,41 @@ class FittedWindow(Generic[Request_co]):
         self.used_tokens = used_tokens
         """The size of the request in tokens, with its instructions and tools."""
         self.left_out_tokens = left_out_tokens
-        """By how much it is shorter than a request with the whole history."""
+        """The number of tokens saved, compared with a request that contains the whole history."""
         self.token_budget = token_budget
-        """The budget that was given, or else the model's default one."""
+        """The token budget that was applied: the caller's, or else the model's default."""
         self.over_budget = used_tokens > token_budget
-        """Whether the messages that must stay are larger than the budget."""
+        """Whether the request exceeds the budget, because the messages that cannot be evicted are
+        too large."""
         self.needs_compaction = needs_compaction
-        """With the policy `manual`: whether it is time to replace old messages by a summary."""
+        """Whether it is time to replace old messages with a summary. This is meant for the policy
+        `manual`."""
         self.omitted = omitted
-        """All that is left out, shortened or otherwise changed, in the order of the messages."""
+        """An entry for everything that was left out, truncated or otherwise changed, in message
+        order."""
         self.warnings = warnings
-        """The text of each `FitWarning`."""
+        """The warnings about this request. `fit` also issues each as a `FitWarning`, unless
+        `warn=False`."""
         self.waits_for = list(written.waits_for)
-        """The ids of the tool calls at the end that have no result yet. A provider refuses the
-        request until the results follow."""
+        """The ids of the final tool calls that have no result yet. A provider rejects the request
+        until their results are added."""
         self.ends_with = written.ends_with
-        """Who speaks last: `user` (also by results), `assistant` or `system`; empty if nobody."""
+        """The role of the last speaker: `user` (which includes tool results) or `assistant`. It is
+        `system` if there are only system messages, and empty if there are no messages."""
 
     @property
     def request(self) -> Request_co:
-        """The arguments of the SDK's call, with the instructions and the tools where it takes them.
+        """The keyword arguments for the SDK's call, including the instructions and the tools.
 
-        It has `messages`. For `openai-responses` it has `input` instead, and for `gemini` it has
-        `contents` and `config`.
+        The conversation is under `messages`, except for `openai-responses`, which uses `input`, and
+        `gemini`, which uses `contents` and `config`.
         """
         return cast(Request_co, self._arguments)
 
     @property
     def messages(self) -> list[Any]:
-        """The messages in `request`, whatever the SDK calls them."""
+        """The list of messages in `request`, whether the SDK calls it `messages`, `input` or
+        `contents`."""
         (name,) = self._arguments.keys() & {"messages", "input", "contents"}
         return cast(list[Any], self._arguments[name])
 

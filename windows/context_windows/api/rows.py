@@ -1,6 +1,7 @@
-"""Notices what a table's rows have that a model should not get.
+"""Warns about common mistakes when database rows are passed as messages, such as extra columns.
 
-A window passes unknown fields on, as the store does, because providers add new ones.
+Unknown fields are not removed. Like the store, `fit` passes them on, because providers keep adding
+new fields.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,12 +25,15 @@ _USUAL_FIELDS = frozenset({"role", "content", "name", "inserted_at", *CALL_FIELD
 _ORDERED_COLUMNS = ("seq", "id", "inserted_at", "created_at", "timestamp")
 
 ORDER_ROWS_MAX = 32
-"""The order of a history is judged by this many of its first rows."""
+"""The number of leading rows that are inspected to detect a history in reverse order."""
 
 
 def row_warnings(messages: Sequence[Any]) -> list[str]:
-    """The warnings about a history: one for its order, and one for the first row with each kind of
-    problem. Raises `InvalidInputError` for a column that has not been decoded."""
+    """Return warnings about messages that look like mishandled database rows.
+
+    There is one warning if the order seems reversed, and one for the first row with each kind of
+    problem. Raises `InvalidInputError` for a column that is still bytes or unparsed JSON.
+    """
     warnings: dict[str, str] = {}
     for position, row in enumerate(messages):
         is_row = isinstance(row, dict) and "role" in row
@@ -46,7 +50,8 @@ def row_warnings(messages: Sequence[Any]) -> list[str]:
 
 
 def _is_usual(row: dict[str, Any]) -> bool:
-    """A quick check for most rows, as each call goes through the whole history."""
+    """Whether a row is an ordinary message that needs no further checks. This must be fast, because
+    every call checks the whole history."""
     return (
         _USUAL_FIELDS.issuperset(row)
         and row["role"] in _ROLES
@@ -65,7 +70,7 @@ def _check_types(row: dict[str, Any], path: str) -> None:
 
 
 def _problems(row: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """The kind and the description of each problem of a row."""
+    """Yield the kind and the description of each problem in a row."""
     if row["role"] not in _ROLES:
         text = (
             f"has the role {row['role']!r}, so it is sent as a user's message. The roles are user,"
@@ -87,7 +92,7 @@ def _problems(row: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _sign_of_reversal(messages: Sequence[Any]) -> str:
-    """Why the newest message seems to come first; empty if nothing suggests that."""
+    """Describe the evidence that the messages are ordered newest first; "" if there is none."""
     rows = [each for each in messages[:ORDER_ROWS_MAX] if isinstance(each, dict)]
     if len(rows) < 2:
         return ""
@@ -108,7 +113,7 @@ def _sign_of_reversal(messages: Sequence[Any]) -> str:
 
 
 def _is_descending(values: Sequence[Any], column: str) -> bool:
-    # An id that is a text is random, but a time as a text is sorted like the time.
+    # String ids are usually random, but timestamp strings sort chronologically.
     kinds = (int,) if column == "id" else (int, float, str, datetime)
     if not all(type(value) is type(values[0]) and isinstance(value, kinds) for value in values):
         return False

@@ -1,4 +1,4 @@
-"""Turns the objects of an SDK into JSON and back, without importing any SDK."""
+"""Converts the objects of any SDK to JSON, without importing the SDKs."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -12,16 +12,17 @@ from context_windows.messages.shapes import object_or_empty
 
 
 class GivenMessage(NamedTuple):
-    """One message of a call."""
+    """One message that the caller passed in, encoded as JSON."""
 
     json: bytes
     position: int
-    """Of the element of the caller's list that has it. A response may have several messages."""
+    """The index in the caller's list of the element that this message came from. One element, such
+    as a whole response, may contain several messages."""
 
 
 def list_elements(messages: Iterable[Any]) -> list[Any]:
-    """The elements of a caller's list, with the rows of a database as dictionaries. Raises
-    `InvalidInputError`."""
+    """Collect the caller's messages into a list, converting database rows to dictionaries. Raises
+    `InvalidInputError` if `messages` is a single message or is not iterable."""
     is_single = isinstance(messages, str | bytes | Mapping) or hasattr(messages, "model_dump")
     if is_single or not isinstance(messages, Iterable):
         raise InvalidInputError(
@@ -33,10 +34,13 @@ def list_elements(messages: Iterable[Any]) -> list[Any]:
 
 
 def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
-    """The messages in `list_elements`. Those are dictionaries, messages and whole responses of any
-    SDK, or lists of them. Raises `InvalidInputError`."""
+    """Extract the messages from the result of `list_elements`, and encode each as JSON.
+
+    An element may be a dictionary, a message or a whole response of any SDK, or a list of these.
+    Raises `InvalidInputError`.
+    """
     if all(type(each) is dict and ("role" in each or "call_id" in each) for each in elements):
-        with suppress(TypeError, ValueError, OverflowError, RecursionError):  # Named below.
+        with suppress(TypeError, ValueError, OverflowError, RecursionError):  # Reported below.
             return list(map(GivenMessage, map(_encode, elements), range(len(elements))))
     return [
         GivenMessage(to_json(message, field), position)
@@ -47,8 +51,11 @@ def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
 
 
 def to_json(value: Any, field: str) -> bytes:
-    """The JSON of a value with the objects of an SDK anywhere in it. Half of a surrogate pair,
-    where a tool has cut its output, becomes U+FFFD. Raises `InvalidInputError` for this `field`."""
+    """Encode a value as JSON, including any SDK objects inside it.
+
+    A lone surrogate, which appears when a tool truncates its output mid-character, becomes U+FFFD.
+    Raises `InvalidInputError` that names `field` if the value cannot be encoded.
+    """
     try:
         try:
             return _encode(value)
@@ -90,12 +97,13 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
 
 
 def _response_messages(value: dict[str, Any], field: str) -> Iterator[Any]:
-    """The messages of a whole response. Anything else is one itself."""
+    """Yield the messages in a provider's whole response. Any other value is yielded as a single
+    message."""
     if "choices" in value:  # OpenAI Chat Completions
-        # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
+        # Reset the role: some providers repeat it in every chunk, and OpenAI's SDK concatenates it.
         message = {**_first_choice(value, "choices", "message", field), "role": "assistant"}
         yield _with_model(message, value.get("model"))
-    elif "candidates" in value:  # Gemini, whose empty or blocked answer has no parts
+    elif "candidates" in value:  # Gemini, whose empty or blocked response has no parts
         yield from _automatic_calls(value, field)
         message = _first_choice(value, "candidates", "content", field)
         message = {"role": "model", **message, "parts": message.get("parts") or [{"text": ""}]}
@@ -120,8 +128,8 @@ def _first_choice(response: dict[str, Any], options: str, key: str, field: str) 
 
 
 def _automatic_calls(response: dict[str, Any], field: str) -> list[Any]:
-    """The calls that Gemini's SDK has run itself, each with its result. Its list of them begins
-    with the request."""
+    """The tool calls that Gemini's SDK ran automatically, each followed by its result. The SDK's
+    history of them starts with the original request, which is skipped."""
     turns = response.get("automatic_function_calling_history") or []
     turns = msgspec.json.decode(to_json(turns, field))
     start = len(turns) if isinstance(turns, list) else 0
@@ -135,23 +143,25 @@ def _automatic_calls(response: dict[str, Any], field: str) -> list[Any]:
 
 
 def _with_model(message: dict[str, Any], model: Any) -> dict[str, Any]:
-    """The message with the model that wrote it: signatures are valid only for that one."""
+    """Record in a message's metadata which model wrote it, because its signatures are valid only
+    for that model."""
     if not isinstance(model, str):
         return message
     return {**message, "metadata": {"model": model, **object_or_empty(message.get("metadata"))}}
 
 
 def _encodable(value: Any) -> Any:
-    """An object as a value that msgspec can encode. Raises `TypeError`."""
+    """Convert an SDK object to a value that msgspec can encode. Raises `TypeError` if that is not
+    possible."""
     if type(value).__name__ in ("NotGiven", "Omit"):
         return None
     if isinstance(value, type) and hasattr(value, "model_json_schema"):  # a Pydantic class
         return _tool(value.__name__, value.__doc__, value)
-    if hasattr(value, "tool_call_schema"):  # LangChain's
+    if hasattr(value, "tool_call_schema"):  # a LangChain tool
         return _tool(value.name, value.description, value.tool_call_schema)
     if callable(dump := getattr(value, "model_dump", None)):
         if hasattr(value, "response_metadata"):
-            # As LangChain's `message_to_dict`. An artifact is any object, which no model gets.
+            # Like LangChain's `message_to_dict`. The artifact can be any object, and is never sent.
             return {"type": value.type, "data": dump(exclude={"artifact"})}
         return dump(mode="json")
     if isinstance(value, Mapping):

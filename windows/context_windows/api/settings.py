@@ -1,4 +1,5 @@
-"""Checks the arguments of a call, and works out what its model and its budget mean."""
+"""Validates the arguments of `fit`, and resolves them into a model profile, a budget and a
+policy."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -27,13 +28,15 @@ from context_windows.window.preambles import Preamble, check_room
 T = TypeVar("T")
 
 ITEMS_MAX = 10_000
-"""Maximum number of messages in a window, as in a store."""
+"""The maximum number of messages in a window. The server has the same limit."""
 
 BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
-"""Maximum size of a window. A store allows as much for the files, which are inline here."""
+"""The maximum size of a window in bytes. It equals the server's limit for a window's files, because
+files stay inline in the library."""
 
 UNLIMITED = 1 << 50
-"""A `budget` that no history reaches. It also lifts the limits on messages and bytes."""
+"""A value for `budget` that no history can reach. It also lifts the limits on a window's number of
+messages and bytes."""
 
 _HOW_TO_DESCRIBE = (
     "If the name is an alias or a deployment, give the real one as model_family. Otherwise describe"
@@ -49,7 +52,8 @@ class _Policy(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Arguments(msgspec.Struct, frozen=True):
-    """The arguments of `fit` besides the messages, which that function explains."""
+    """The arguments of `fit` other than the messages, as a struct for validation. See `fit` for
+    their meaning."""
 
     model: str = ""
     model_family: str | None = None
@@ -66,65 +70,74 @@ class Arguments(msgspec.Struct, frozen=True):
 
 
 class Settings(NamedTuple):
-    """All that decides the request for a history."""
+    """The validated and resolved arguments of a call. Together with the history, they determine the
+    request."""
 
     model: ModelProfile
     alias: str
-    """The name that the application calls it by."""
+    """The model name exactly as the caller gave it, which may be an alias or a deployment name."""
     format: str
     detects_format: bool
-    """Whether the caller has named no format. `format` is then the one for plain text."""
+    """Whether the format must be detected from the history, because the caller named none. Until
+    then, `format` is the model's default for plain text."""
     tokenizer: str
     budget: int
-    """For the whole request, in tokens."""
+    """The token budget for the whole request, including the instructions and the tools."""
     plan: Plan
-    """Its budget is what the `preamble` and the model's chat template leave."""
+    """The compaction settings. Their budget is what remains for messages after the instructions,
+    the tools and the chat template's overhead."""
     preamble: Preamble
+    """The request's instructions and tool definitions, with their token counts."""
     deferred: Mapping[str, int]
-    """See `deferred_costs`."""
+    """The tokens that each tool with `defer_loading` adds when a message loads it, by tool name."""
     images_max: int | None
     cache_marks: bool
     warnings: tuple[str, ...]
 
     @property
     def reserved_tokens(self) -> int:
-        """The tokens of a request without messages."""
+        """The tokens that a request uses before any messages: instructions, tools and the chat
+        template's overhead."""
         return self.budget - self.plan.budget
 
     def in_format(self, format: str) -> "Settings":
-        """The settings for a request in this format. Raises `BudgetTooSmallError` if the tools
-        leave no room for messages there."""
+        """Return these settings adjusted to another request format, in which the tools may have a
+        different size. Raises `BudgetTooSmallError` if they leave no room for messages."""
         before, after = (self.preamble.sizes.sent_in(each) for each in (self.format, format))
         check_room(after, self.budget)
         plan = replace(self.plan, budget=self.plan.budget + before.tokens - after.tokens)
         return self._replace(format=format, detects_format=False, plan=plan)
 
     def counting_key(self) -> bytes:
-        """A hash of what decides the costs of a message."""
+        """A cache key over the settings that affect the token counts of a message."""
         strategy = self.plan.strategy
         options = strategy.compress, strategy.identifiers, strategy.notes
         return key_of("counting", self.tokenizer, self.model, options, dict(self.deferred))
 
     def window_key(self) -> bytes:
-        """A hash of what decides which messages a window has."""
+        """A cache key over the settings that affect which messages a window contains."""
         plan = self.plan
         ratios = plan.trigger_ratio, plan.target_ratio
         return key_of(self.counting_key(), plan.budget, ratios, plan.strategy.checksum)
 
     def request_key(self) -> bytes:
-        """A hash of what decides how a window is written."""
+        """A cache key over the settings that affect how a window is rendered as a request."""
         options = self.images_max, self.cache_marks
         return key_of(self.format, self.model, self.alias, options, self.preamble.digest())
 
 
 def key_of(*values: object) -> bytes:
-    """A key of the cache."""
+    """Hash the values into a 16-byte cache key."""
     return blake2b(msgspec.msgpack.encode(values), digest_size=16).digest()
 
 
 def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: Any) -> Settings:
-    """The settings for these `Arguments`. Raises `InvalidInputError`, `InvalidPolicyError`, and
-    `BudgetTooSmallError` if the instructions and the tools leave no room for messages."""
+    """Validate the keyword arguments, which are the fields of `Arguments`, and resolve them into
+    `Settings`.
+
+    Raises `InvalidInputError` or `InvalidPolicyError` for an invalid argument, and
+    `BudgetTooSmallError` if the instructions and the tools leave no room for messages.
+    """
     plain = {name: msgspec.json.decode(to_json(value, name)) for name, value in given.items()}
     try:
         arguments = msgspec.convert(plain, Arguments)
@@ -167,7 +180,8 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
 
 
 def _model(arguments: Arguments, profile: ModelProfile | None) -> ModelProfile:
-    """The caller's own profile, or else the one for the model's name."""
+    """Return the caller's profile after validating it, or else look up the profile by the model's
+    name."""
     found = model_profile(arguments.model_family or arguments.model)
     if profile is None:
         return found
@@ -185,7 +199,7 @@ def _model(arguments: Arguments, profile: ModelProfile | None) -> ModelProfile:
 
 
 def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, ...]]:
-    """The budget in tokens, and the warnings about it or about the model."""
+    """Return the token budget to use, and any warnings about the budget or the model."""
     budget, name = arguments.budget, arguments.model_family or arguments.model
     if budget is None and not model.budget_tokens:
         raise InvalidInputError(
@@ -226,7 +240,8 @@ def _strategy(policy: str | _Policy) -> Strategy:
 def _counted_preamble(
     arguments: Arguments, tokenizer: str, cache: Cache
 ) -> tuple[Preamble, Mapping[str, int]]:
-    """The instructions and the tools with their sizes, and the costs of the deferred tools."""
+    """Validate and count the instructions and the tools. Returns them with their token counts, and
+    the result of `deferred_costs`."""
     instructions, tools = arguments.instructions, unwrapped(arguments.tools)
     texts = [b"" if each is None else msgspec.json.encode(each) for each in (instructions, tools)]
     preamble = Preamble(texts[0], texts[1])

@@ -1,8 +1,8 @@
-"""Makes the window of a caller's history, from the longest beginning that the cache knows.
+"""Builds the window for a caller's history, continuing from the longest prefix in the cache.
 
-The cache has two kinds of entries. A prepared message is found by its content, wherever it stands.
-A window is found by a hash over all messages so far, so an edit of an earlier message only hides
-the windows behind it. These are then replayed without counting anything again.
+The cache has two kinds of entries. A counted message is keyed by its content, regardless of its
+position. A window is keyed by a hash of all messages so far, so editing a message invalidates only
+the windows from that message on. Those are rebuilt without counting any unchanged message again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,7 +31,7 @@ from context_windows.window.items import MessageItem
 from context_windows.window.window import Window, text_bytes
 
 MESSAGE_BYTES, PART_BYTES = 300, 300
-"""The memory of a prepared message or an item besides its JSON, and that of each of its parts."""
+"""The estimated memory overhead of a cached message beyond its JSON, and of each of its parts."""
 
 REASONS = {
     "evicted": "it left the window to make room",
@@ -43,7 +43,7 @@ REASONS = {
     "blank": "a blank message, or a result without its call",
     "hidden": "it is hidden from the model",
 }
-"""What a compaction may do to a message, by the `State` that it then has."""
+"""The explanation in `Omission.why` for each thing that compaction can do to a message."""
 
 OVER_BUDGET = {
     "pinned_prefix": "the system messages and the pinned ones are",
@@ -51,11 +51,12 @@ OVER_BUDGET = {
     "newest_unit": "the newest message is",
     "question": "the last question is",
 }
-"""What is too large, by `over_budget_reason`."""
+"""The phrase that names what is too large in the over-budget warning, for each result of
+`over_budget_reason`."""
 
 
 class _Cached(NamedTuple):
-    """What the cache keeps of a history, so that a longer one can continue from it."""
+    """The cached state for a history, from which a call with a longer history can continue."""
 
     window: Checkpoint = Checkpoint()
     request: Finalized | None = None
@@ -63,15 +64,16 @@ class _Cached(NamedTuple):
 
 
 def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) -> int:
-    """`count` after its arguments are checked. Raises `InvalidInputError` for an invalid
-    message."""
+    """The implementation of `count`, given validated settings. Raises `InvalidInputError` for an
+    invalid message."""
     given = Messages(given_messages(messages), settings, cache)
     prepared = map(given.prepared, range(len(given.keys)))
     return settings.reserved_tokens + sum([each.tokens for each in prepared if not each.hidden])
 
 
 def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> FittedWindow[Any]:
-    """`fit` after its arguments are checked. Raises `InvalidInputError` for an invalid message."""
+    """The implementation of `fit`, given validated settings. Raises `InvalidInputError` for an
+    invalid message."""
     elements = given_messages(messages)
     given = Messages(elements, settings, cache)
     keys = list(accumulate(given.keys, _chained_hash, initial=settings.window_key()))
@@ -94,7 +96,7 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     if settings.format == formats.PARTS:
         _complete_parts_body(request.body, settings)
     warnings = [*settings.warnings, *_budget_warnings(window, settings, elements)]
-    # `removed` names the shortened messages, in every format.
+    # Avoid duplicates: `given.removed` already reports the truncated messages, in every format.
     written = [each for each in request.omitted if each["code"] != "truncated"]
     changes = [*given.removed(end), *map(given.with_index, written)]
     return FittedWindow(
@@ -141,16 +143,17 @@ def _budget_warnings(
 
 
 class Messages:
-    """The messages of one call. Each is read and counted when it is first needed."""
+    """The messages passed to one call. Each is parsed and counted only when it is first needed."""
 
     def __init__(self, given: Sequence[GivenMessage], settings: Settings, cache: Cache) -> None:
         self._given, self._settings, self._cache = given, settings, cache
         counting = settings.counting_key()
         self.keys = [_chained_hash(counting, message.json) for message in given]
-        """Of their entries in the cache."""
+        """The cache key of each message."""
 
     def prepared(self, position: int) -> PreparedMessage:
-        """The message at a position, with its costs. Raises `InvalidInputError`."""
+        """Return the message at `position`, parsed and counted, from the cache if possible. Raises
+        `InvalidInputError`."""
         prepared: PreparedMessage | None = self._cache.get(self.keys[position])
         if prepared is None:
             prepared = self._prepare(self._given[position])
@@ -159,7 +162,8 @@ class Messages:
         return prepared
 
     def removed(self, window: Checkpoint) -> Iterator[Omission]:
-        """An entry for each message that a window does not have as it was given."""
+        """Yield an `Omission` for each message that is missing from the window or was shortened in
+        it."""
         if window.is_whole:
             return
         explanation = Explanation(window.items, window.appended)
@@ -173,7 +177,8 @@ class Messages:
                 )
 
     def with_index(self, entry: Any) -> Omission:
-        """An entry of a writer's `omitted`, with the position of its message."""
+        """Convert an entry of the request writer's `omitted` to an `Omission`, by adding the
+        message's index in the caller's list."""
         index = self._given[entry["seq"] - 1].position if entry["seq"] else None
         omission: Omission = {"index": index} | entry
         return omission

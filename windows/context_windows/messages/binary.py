@@ -1,8 +1,9 @@
-"""Separates binary data in a part from its text: encrypted reasoning, signatures, and media in the
-output of a tool that the provider ran.
+"""Separates the binary data in a message part from its text, so that each is counted correctly.
 
-Their base64 is no text for a model. Media cost their rate, and encrypted content about a fifth of
-its length. The arguments of a call stay text, because a model gets them as such.
+Binary data is encrypted reasoning, signatures, and media in the output of a tool that the provider
+ran. A model does not read such base64 as text: media are billed at their own rate, and encrypted
+content costs about one token for five characters. The arguments of a tool call always count as
+text, because the model receives them as text.
 """
 
 from collections.abc import Mapping
@@ -38,7 +39,8 @@ _HINTS = (
 
 @dataclass(slots=True)
 class Separated:
-    """A part without its binary data, the media in it, and the length of encrypted content."""
+    """A message part split into its text, its media, and the lengths of its encrypted content and
+    signatures."""
 
     text: Part = field(default_factory=dict)
     media: list[Part] = field(default_factory=list)
@@ -47,12 +49,15 @@ class Separated:
 
 
 def sent_reasoning(part: Mapping[str, Any]) -> str | None:
-    """The text that a model gets back with reasoning, besides encrypted content. None if the part
-    has neither in a known place."""
+    """Return the plain text that is sent back to the model with a reasoning part.
+
+    The result is "" if only encrypted content is sent, and None if the part has neither text nor
+    encrypted content in a known field.
+    """
     text = part.get("thinking", part.get("text"))
     if isinstance(text, str):
         return text
-    return "" if part.get("encrypted_content") else None  # OpenAI's `summary` is for people.
+    return "" if part.get("encrypted_content") else None  # OpenAI's `summary` is only displayed.
 
 
 def may_have_binary(json: str) -> bool:
@@ -61,7 +66,7 @@ def may_have_binary(json: str) -> bool:
 
 
 def separate(part: Mapping[str, Any]) -> Separated:
-    """Separate the binary data of a part from its text."""
+    """Split a message part into its text and its binary data."""
     found = Separated()
     for name, value in part.items():
         in_output = name in OUTPUT_FIELDS
@@ -86,8 +91,11 @@ def _without_binary(found: Separated, value: Any, in_output: bool) -> Any:
 
 
 def _take(found: Separated, value: Any, in_output: bool, owner: Any = None, name: str = "") -> bool:
-    """Add a value to `found` if it is binary. A member has a `name`, in an object of the type
-    `owner`."""
+    """Record `value` in `found` and return True if it is binary data.
+
+    If the value is a field of an object, `name` is the field's name and `owner` is the object's
+    `type`.
+    """
     if in_output and isinstance(value, dict) and is_media_block(value):
         found.media.append(value)
     elif not isinstance(value, str):

@@ -1,9 +1,9 @@
-"""Writes the JSON in a tool's result with fewer tokens, and the same content.
+"""Rewrites the JSON in a tool result so that the same content takes fewer tokens.
 
     compressed(part, "toon", count)   # the part with a shorter output, or the part itself
 
-The leader does this once, and the message carries the result (`PartInfo.compressed`). So no
-window depends on the version of a library.
+A message is compressed once, when it is appended, and the result is stored with it
+(`PartInfo.compressed`). A window therefore never depends on the installed version of the encoder.
 """
 
 import json
@@ -22,20 +22,25 @@ from context_windows.messages.parts import (
 )
 
 Compression = Literal["json", "toon"]
-"""Minified JSON, or the smaller of that and TOON."""
+"""How JSON is compressed: `json` minifies it, and `toon` picks the smaller of minified JSON and
+TOON (Token-Oriented Object Notation)."""
 
 Count = Callable[[str], int]
-"""The tokens of a text."""
+"""A function that returns the number of tokens in a string."""
 
 TEXT_CHARS_MAX = 1 << 20
-"""Longer results stay as they are."""
+"""Tool results with more characters than this are not compressed."""
 
 TOON_CHARS_MAX = 1 << 16
-"""Longer results are only minified: TOON's encoder and decoder take about 1 ms for each kB."""
+"""JSON with more characters than this is only minified, because encoding and decoding TOON takes
+about 1 ms per kB."""
 
 TOON_GROWTH_MAX = 2
-"""TOON may be this many times as long as minified JSON. Deep indentation costs few tokens, but with
-it a batch could outgrow a frame of the transport."""
+"""The maximum length of TOON, as a multiple of the length of the minified JSON.
+
+Deep indentation costs few tokens but many bytes, and could make a batch of messages too large to
+send between nodes.
+"""
 
 _STRING_OR_BLANKS = re.compile(r'("(?>[^"\\]++|\\.)*+"?)|[ \t\r\n]+')
 _ESCAPE = re.compile(r"\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|\\u....")
@@ -43,8 +48,11 @@ _INVALID = (ValueError, RecursionError, ArithmeticError, TypeError)
 
 
 def compressed(part: Mapping[str, Any], method: Compression, count: Count) -> Mapping[str, Any]:
-    """A result with its output compressed. The part itself if it is none, if nothing is gained, or
-    if it is an error, has media, or has a shape that its provider prescribes."""
+    """Return a tool result with its JSON output compressed.
+
+    `part` itself is returned if it is not a tool result or compression saves nothing. The same
+    applies to errors, outputs with media, and results whose shape the provider prescribes.
+    """
     info = describe_part(part, 0)
     if info.kind not in (RESULT, CALL_AND_RESULT) or info.fixed or "item" in part:
         return part
@@ -61,14 +69,14 @@ def compressed(part: Mapping[str, Any], method: Compression, count: Count) -> Ma
 
 
 def minified(text: str) -> str:
-    """Valid JSON without blanks between its tokens, and with letters in place of their escapes.
-    Numbers, the order of keys and duplicate keys stay as they are."""
+    """Remove the whitespace from valid JSON, and replace Unicode escapes by their characters. The
+    spelling of numbers, the order of keys and duplicate keys are preserved."""
     text = _STRING_OR_BLANKS.sub(r"\1", text)
     return _ESCAPE.sub(_unescaped, text) if "\\u" in text else text
 
 
 def _typed_output(output: dict[str, Any], method: Compression, count: Count) -> dict[str, Any]:
-    """An output of the AI SDK's model messages."""
+    """Compress an output that is wrapped in `{type, value}`, as in the AI SDK's model messages."""
     if output.get("type") not in ("text", "json", "content") or "value" not in output:
         return output
     value = output["value"]
@@ -86,12 +94,12 @@ def _output(output: Any, method: Compression, count: Count) -> Any:
     if type(output) not in (list, dict):
         return output
     if type(output) is dict and [type(each) for each in output.values()] == [str]:
-        # Gemini has no other place for a text, as in {"output": "…"}.
+        # Gemini's results must be objects, so text arrives wrapped, as in {"output": "…"}.
         return {name: _text(text, method, count) for name, text in output.items()}
     blocks = output if type(output) is list else [output]
     if all(map(_is_block, blocks)):
         return output if type(output) is dict else [_block(each, method, count) for each in blocks]
-    # A model gets such a value as minified JSON anyway.
+    # Other values are sent as minified JSON anyway, so only TOON can make them smaller.
     text = encode_json(output).decode()
     new = _text(text, method, count) if method == "toon" else text
     return output if new == text else new
@@ -114,7 +122,7 @@ def _text(text: str, method: Compression, count: Count) -> str:
         forms = [text, minified(text)]
     except _INVALID:
         return text
-    # Writers look for files in JSON, and would not find them in TOON.
+    # Files are extracted from JSON when the request is written, and would not be found in TOON.
     if any(SIGN in form or split_media(form).media for form in forms):
         return text
     if method == "toon" and len(forms[1]) <= TOON_CHARS_MAX:
@@ -123,8 +131,9 @@ def _text(text: str, method: Compression, count: Count) -> str:
 
 
 def _as_toon(text: str, exact: Any, chars_max: int) -> list[str]:
-    """The text as TOON if decoding gives it back. It does not for `1.0`, or for duplicate keys."""
-    import toon_format  # Most nodes never need it.
+    """Return a list with the JSON `text` encoded as TOON, or an empty list if the TOON is too long
+    or does not decode to the same JSON. For example, `1.0` and duplicate keys do not survive."""
+    import toon_format  # Imported late, because most processes never need it.
 
     try:
         toon = toon_format.encode(json.loads(text))
@@ -138,8 +147,8 @@ def _as_toon(text: str, exact: Any, chars_max: int) -> list[str]:
 
 
 def _exact(text: str) -> Any:
-    """JSON as a value that differs with the digits of numbers, and with the order and the number of
-    keys. Raises `ValueError` if it is invalid."""
+    """Parse JSON for an exact comparison, preserving the spelling of numbers, the order of keys and
+    duplicate keys. Raises `ValueError` if the JSON is invalid."""
     return json.loads(
         text,
         object_pairs_hook=tuple,
@@ -150,6 +159,7 @@ def _exact(text: str) -> Any:
 
 
 def _unescaped(match: re.Match[str]) -> str:
-    """Escapes of ASCII and of invisible characters stay: a tool may have chosen them for safety."""
+    """Return the character for a matched JSON escape. ASCII and invisible characters stay escaped,
+    because a tool may have escaped them for safety."""
     character: str = json.loads(f'"{match[0]}"')
     return character if not character.isascii() and character.isprintable() else match[0]

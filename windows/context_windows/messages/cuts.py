@@ -1,14 +1,15 @@
-"""Shortens a part to its beginning and its end, with a marker that names the message.
+"""Truncates a message part by replacing its middle with a marker that names the message.
 
     cut_part({"type": "text", "text": log}, depth=2, seq=7)
 
-Each depth keeps `KEPT_PERCENT` of the characters of the depth before. The leader counts a long part
-at all its depths (`all_cuts`), and the message carries the costs. So applying a command knows the
-cost of every cut without a tokenizer, also where the density of tokens varies.
+A truncated form is called a cut, and its depth says how short it is: each depth keeps
+`KEPT_PERCENT` of the characters of the previous one. When a long part is appended, it is counted at
+every depth (`all_cuts`) and the counts are stored with the message. Compaction then knows the cost
+of every cut without a tokenizer, even if the density of tokens varies within the text.
 
-JSON keeps its shape: strings lose their middle, long arrays and objects their middle members, and
-media stay whole or leave whole. The arguments of a call are never cut: a model imitates its earlier
-calls, and would write the marker into real files.
+JSON keeps its structure: strings lose their middle, long arrays and objects lose their middle
+entries, and media are kept or dropped whole. The arguments of a tool call are never truncated,
+because a model imitates its earlier calls and would write the marker into real files.
 """
 
 import re
@@ -34,28 +35,33 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import as_text
 
 WHOLE_TOKENS_MAX = 128
-"""A part of at most this cost is never shortened: its marker would take much of the gain."""
+"""Parts with at most this many tokens are never truncated, because the marker would use up much of
+the saving."""
 
 KEPT_PERCENT = 60
-"""Above 50, so that a cut to a target normally ends above half of it."""
+"""The percentage of characters that each truncation step keeps. It is above 50 so that a part
+truncated to fit a target size normally fills more than half of that size."""
 
 LIGHT_PERCENTS = (97, 90, 75)
-"""A user's long text has these depths before the usual ones, so that a question that is slightly
-too long loses only a little."""
+"""The percentages of characters kept by the gentle truncation steps that are tried first on a
+user's long text. A question that is slightly too long then loses only a little."""
 LIGHT_CHARS_MIN = 3_000
-"""In a shorter text, the lightest cut would remove less than its marker adds."""
+"""The minimum length of text for the gentle truncation steps (`LIGHT_PERCENTS`). In shorter text,
+the first step would remove less than its marker adds."""
 
 KEPT_CHARS_MIN = 64
 FIELDS_MAX = 32
-"""An object with at most this many members keeps them all, as a tool's schema may require them."""
+"""A JSON object with at most this many fields keeps all of them when it is truncated, because a
+tool's schema may require them."""
 NESTING_MAX = 12
-"""Deeper JSON is cut as text, which bounds the time."""
+"""JSON that is nested deeper than this is truncated as plain text, to limit the running time."""
 
 TOKENS_PER_CHAR_MAX = 4
-"""A character has at most four bytes, and a token at least one."""
+"""The most tokens that one character can cost: a character has at most four bytes, and a token
+covers at least one byte."""
 
 CUT_TEXT = " omitted ...]"
-"""The end of the marker in a part that the window has shortened."""
+"""The end of the marker that replaces the removed middle of a truncated part."""
 
 _FILE_NOTE = "[... a file omitted ...]"
 
@@ -75,8 +81,9 @@ _BOUND_FIELDS = frozenset(
         *("citations", "annotations", "logprobs"),
     ]
 )
-"""What holds only for the whole content. A provider would refuse the signature of a cut part, and
-take its own copy of an item with an id."""
+"""Fields that are valid only for the complete content, and are removed on truncation. A provider
+would reject the signature of a truncated part, and would use its own stored copy of an item that
+has an id."""
 
 _DATA_URL = re.compile(r"data:[^,\s]{0,200};base64,")
 _ENCODED = re.compile(r"[\w+/=-]{60}[\w+/=\r\n-]{0,200}$|(?:https?|gs|s3)://\S*$", re.ASCII)
@@ -84,8 +91,12 @@ _MEDIA_TYPES = ("image", "audio", "video", "input_image", "input_audio", "comput
 
 
 def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
-    """The part at depth 1, 2 and so on, for counting. Nothing if it cannot be shortened: calls,
-    media, unknown parts, and tools that the provider ran, which accepts only its own result."""
+    """Yield each truncated form of a part, from the longest to the shortest, so that it can be
+    counted.
+
+    Yields nothing for parts that cannot be truncated: tool calls, media, unknown parts, and results
+    of tools that the provider ran, since the provider accepts only its original result.
+    """
     content = _content(part)
     if content:
         for chars in _kept_chars(content):
@@ -93,7 +104,8 @@ def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
 
 
 def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
-    """If the content of a part is one string: that string in each of `all_cuts`. Else nothing."""
+    """Yield only the text of each truncated form in `all_cuts`. Yields nothing unless the part's
+    content is a single string."""
     content = _content(part)
     if [type(value) for value in content.values()] != [str]:
         return
@@ -104,8 +116,8 @@ def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
 
 
 def light_cuts(part: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """For each of `LIGHT_PERCENTS`, the text that the cut removes and the marker that replaces it.
-    Empty unless the part is a long text."""
+    """Return the removed text and the marker that replaces it, for each gentle truncation step in
+    `LIGHT_PERCENTS`. The list is empty unless the part is long text."""
     text = part["text"] if part_kind(part) == TEXT else ""
     if len(text) < LIGHT_CHARS_MIN or SIGN in text:
         return []
@@ -115,8 +127,12 @@ def light_cuts(part: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 
 def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> Mapping[str, Any]:
-    """The part of message `seq`, cut to a depth from 1 on. `depths` is the number of depths that
-    were counted for the part, which shows whether `light_cuts` come before `all_cuts`."""
+    """Truncate a part of the message with the sequence number `seq`.
+
+    `depth` selects the truncation step, starting at 1 for the mildest. `depths` is the number of
+    steps that were counted for the part, which shows whether the steps of `light_cuts` precede
+    those of `all_cuts`.
+    """
     content = _content(part)
     kept = _kept_chars(content)
     if depths > len(kept):
@@ -125,23 +141,31 @@ def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> 
 
 
 def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:
-    """Upper bounds for the costs of `all_cuts`, without counting. The part costs `tokens`, and at
-    most `frame_tokens` without its content."""
+    """Return an upper bound for the tokens of each truncated form in `all_cuts`, without a
+    tokenizer.
+
+    `tokens` is the cost of the complete part, and `frame_tokens` is an upper bound for its cost
+    without the content that can be truncated.
+    """
     content = _content(part)
     kept = _kept_chars(content) if content else ()
     return tuple([min(tokens, frame_tokens + TOKENS_PER_CHAR_MAX * chars) for chars in kept])
 
 
 def part_frame(part: Mapping[str, Any]) -> dict[str, Any]:
-    """The members of a part that no cut makes shorter."""
+    """The fields of a part that truncation never shortens."""
     cut = _REASONING_FIELDS if part_kind(part) == REASONING else _content(part)
     return {name: value for name, value in part.items() if name not in cut}
 
 
 def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:
-    """The `source` of a message with cut parts. It keeps short members, such as a speaker's name,
-    and the spelling of arguments. It has none that may have the whole text again, and no signatures
-    or item ids."""
+    """Adapt a message's `source`, the record of how its SDK wrote it, after its parts were
+    truncated.
+
+    Short fields, such as a speaker's name, and the original spelling of tool arguments are kept.
+    Long fields are removed because they may repeat the full text, and so are signatures and item
+    ids.
+    """
     cut = dict(source)
     fields = source.get("members", {})
     if fields:
@@ -152,7 +176,7 @@ def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:
         }
         cut["members"] = _without_bound_fields(short)
         if len(short) < len(fields):
-            cut.pop("absent", None)  # A long member may have stood for an absent one.
+            cut.pop("absent", None)  # A removed field may have replaced an absent one.
     if "inside" in source:
         cut["inside"] = {name: cut_source(each) for name, each in source["inside"].items()}
     if "each" in source:
@@ -164,7 +188,7 @@ def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _content(part: Mapping[str, Any]) -> dict[str, Any]:
-    """The members of a part that can be cut."""
+    """The fields of a part that can be truncated."""
     kind = part_kind(part)
     if kind == REASONING:
         return {"text": reasoning_text(part)}
@@ -174,7 +198,7 @@ def _content(part: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _kept_chars(content: Mapping[str, Any]) -> list[int]:
-    """The number of characters that stay at each depth. There is at least one depth."""
+    """The number of characters that each truncation step keeps. The list is never empty."""
     kept = [max(KEPT_CHARS_MIN, sum(map(_size, content.values())) * KEPT_PERCENT // 100)]
     while (fewer := kept[-1] * KEPT_PERCENT // 100) >= KEPT_CHARS_MIN:
         kept.append(fewer)
@@ -193,7 +217,7 @@ def _with_content(
         name: _Cutter(seq, has_media=name != "text").cut(value, share)
         for (name, value), share in zip(content.items(), shares, strict=True)
     }
-    # The signature and the id of a UI part belong to its call, which a cut output leaves as it is.
+    # In an AI SDK UI part, the signature and the id belong to the call, which is not truncated.
     rest = dict(part) if part_kind(part) == CALL_AND_RESULT else _unbound(part)
     if part_kind(part) == REASONING:
         rest = {name: value for name, value in rest.items() if name not in _REASONING_FIELDS}
@@ -222,7 +246,8 @@ def _size(value: Any) -> int:
 
 
 def _shares(sizes: Sequence[int], chars: int) -> list[int]:
-    """Divide `chars` evenly. What small values do not need goes to the larger ones."""
+    """Divide an allowance of `chars` characters evenly among values of these sizes. Whatever the
+    small values do not need goes to the larger ones."""
     shares = list(sizes)
     for done, position in enumerate(sorted(range(len(sizes)), key=sizes.__getitem__)):
         shares[position] = min(sizes[position], chars // (len(sizes) - done))
@@ -232,14 +257,15 @@ def _shares(sizes: Sequence[int], chars: int) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class _Cutter:
-    """Cuts the JSON values of message `seq`."""
+    """Truncates JSON values, with markers that name the message by its sequence number `seq`."""
 
     seq: int
     has_media: bool
-    """False for the text of a message, which a model always gets as text."""
+    """Whether the values may contain media, which must not be split. False for the text of a
+    message, which a model always receives as text."""
 
     def cut(self, value: Any, chars: int, nesting: int = 0) -> Any:
-        """The value with about `chars` characters, besides markers and media."""
+        """Truncate a value to about `chars` characters, not counting markers and media."""
         chars = max(chars, KEPT_CHARS_MIN)
         if self._size(value) <= chars:
             return value
@@ -288,7 +314,8 @@ class _Cutter:
         return text if tail - head <= len(marker) + 1 else text[:head] + marker + text[tail:]
 
     def _cut_list(self, values: list[Any], chars: int, nesting: int) -> list[Any]:
-        """The first and the last values that fit, and cuts of their neighbours if there is room."""
+        """Keep the first and last elements that fit, and replace the rest with a marker. If room
+        remains, the elements next to the gap are truncated instead of dropped."""
         first, end, room = 0, len(values), chars
         while first < end and room - (size := self._size(values[first]) + 1) >= chars // 2:
             first, room = first + 1, room - size
@@ -310,8 +337,8 @@ class _Cutter:
 
 
 def _without_other_files(text: str) -> str:
-    """A text without the stubs of files that are no images. After a cut, the writers might no
-    longer find them, and would send their contents as text."""
+    """Replace the stubs of stored files other than images with a note. After truncation they might
+    not be recognised as files, and their content would be sent as text."""
     pieces, end = [], 0
     for start, stop in image_spans(text):
         pieces += [with_notes(text[end:start], _FILE_NOTE), text[start:stop]]
@@ -326,7 +353,7 @@ def _is_media(value: Any) -> bool:
 
 
 def _is_data(value: Any, nesting: int = 0) -> bool:
-    """Whether a value has no long text: only base64, addresses and short members."""
+    """Whether a value contains only base64, URLs and short fields, and thus no text to truncate."""
     if type(value) is dict and nesting < 2:
         return all(_is_data(each, nesting + 1) for each in value.values())
     if type(value) is str and (_DATA_URL.match(value) or _ENCODED.match(value[:200])):
@@ -335,7 +362,8 @@ def _is_data(value: Any, nesting: int = 0) -> bool:
 
 
 def _is_labelled(value: Mapping[str, Any]) -> bool:
-    """Whether an object says that it is a file. It may be one of text, or have a transcript."""
+    """Whether an object's `type` or media type declares it to be a file. It may still contain text,
+    as a text file or a transcript does."""
     kind = value.get("type")
     if type(kind) is str and kind.startswith(_MEDIA_TYPES):
         return True
@@ -343,7 +371,8 @@ def _is_labelled(value: Mapping[str, Any]) -> bool:
 
 
 def _is_block(value: Any) -> bool:
-    """Whether a value is a block of content. A list of them has no place for a bare string."""
+    """Whether a value is a content block. In a list of blocks, a marker must be a block too, not a
+    bare string."""
     if type(value) is not dict or type(value.get("type")) is not str:
         return False
     return type(value.get("text")) is str or _is_labelled(value)

@@ -1,9 +1,9 @@
-"""Members of a Chat Completions answer that travel in a reasoning item of OpenAI's responses.
+"""Packs extra fields of a Chat Completions response into a reasoning item of the Responses API.
 
-The signatures of Gemini and Claude have no place in such items, but clients return
-`encrypted_content` as they got it. The gateway puts an envelope there, and a window in the format
-`openai` gives the members back to the model that wrote them. An envelope is not encrypted: it only
-has what the model has answered.
+Responses items have no field for Gemini's or Claude's signatures, but clients send
+`encrypted_content` back unchanged. The gateway therefore stores these fields there, in an
+"envelope". A window in the format `openai` unpacks the envelope for the model that wrote it. An
+envelope is not encrypted, because it contains nothing but the model's own response.
 """
 
 from typing import Any, NamedTuple
@@ -12,14 +12,18 @@ from context_windows.messages.shapes import compact, decoded_object, object_or_e
 
 PREFIX = "chat-completions:"
 PROVIDER = "chat-completions"
-"""Of the `Signature` whose value is the body of an envelope, and whose id is its model."""
+"""The `Signature.provider` that marks an envelope. The signature's `value` is then the envelope's
+body, and its `id` is the name of the model that wrote it."""
 
 
 class Envelope(NamedTuple):
+    """Fields of a Chat Completions response, such as signatures, that the Responses API has no
+    place for. They travel to the client and back in a reasoning item's `encrypted_content`."""
+
     fields: dict[str, Any]
-    """Of the message."""
+    """The extra fields of the assistant message itself."""
     calls: dict[str, Any]
-    """By id, the members of each call."""
+    """The extra fields of each tool call, by call id."""
 
     def packed(self, model: str) -> str:
         # Clients keep packed envelopes, so these keys must not change.
@@ -38,7 +42,8 @@ def model_and_body(packed: str) -> tuple[str, str]:
 
 
 def unpacked(bodies: list[str]) -> Envelope:
-    """All envelopes of one answer. A later one overrides, and a damaged one is empty."""
+    """Decode and merge the envelope bodies of one response. Later bodies override earlier ones, and
+    damaged bodies are ignored."""
     merged = Envelope({}, {})
     for body in bodies:
         found = decoded_object(body) or {}

@@ -1,7 +1,9 @@
-"""Where the files of a message stand: in which members, and as which type.
+"""Finds the fields of a message that hold files, and the media types of those files.
 
-for holder, name in file_members(message):
-    holder[name]    # a stub, a data URL with a stub, or a reference
+    for holder, name in file_fields(message):
+        holder[name]    # a stub, a data URL with a stub, or a reference
+
+A stub is the short stand-in for a file's base64 in a stored message; see `file_stubs`.
 """
 
 import re
@@ -33,24 +35,28 @@ URL_FIELDS = frozenset(
 )
 _DATA = frozenset({"data", "base64", "bytes", "blob", "image", "input_audio", "result"})
 LINK_FIELDS = frozenset({"file_url", "fileUri", "file_uri"})
-"""Members for an address that the provider loads. They take no content."""
+"""Fields that hold the URL of a file for the provider to download. They cannot hold inline data."""
 _SIGNATURES = SIGNATURE_FIELDS | {"encrypted_content"}
 _HOLDERS = frozenset(
     {"image_url", "audio_url", "video_url", "input_audio", "audio", "file", "source"}
 )
 _TYPES = ("image", "data")
-"""Beginnings of further types of objects that have a file."""
+"""Prefixes of `type` values, besides `MEDIA_TYPES`, that mark an object as holding a file."""
 _OF_THE_APP = INPUT_FIELDS | {"metadata"}
 _OUTPUTS = frozenset({"output", "response", "result", "json"})
 
 
 FileField = tuple[dict[str, Any], str]
-"""An object, and the name of one of its strings."""
+"""The location of a file in a message: a JSON object, and the name of one of its string fields."""
 
 
 def file_fields(value: Any, name: str = "", is_output: bool = False) -> Iterator[FileField]:
-    """The strings that are meant for a file or a signature, in messages of any format. `name` is
-    that of the member that has the value."""
+    """Yield each string field that is meant to hold a file or a signature, in a message of any
+    format.
+
+    For the recursion, `name` is the name of the field that contains `value`, and `is_output` is
+    true inside a tool's output.
+    """
     if isinstance(value, list):
         for each in value:
             yield from file_fields(each, name, is_output)
@@ -82,8 +88,11 @@ def stub_in(value: str) -> Stub | None:
 
 
 def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
-    """The files of a message, each once, with its media type: the stated one, unless the content
-    shows another."""
+    """Return the stub and the media type of each distinct file in a stored message.
+
+    `key` is the message's `file_key`. The type that the message declares is used unless the file's
+    content shows a different one.
+    """
     stated_types = {
         stub.digest: stated_mime(holder)
         for holder, name in file_fields(msgspec.json.decode(json))
@@ -98,6 +107,7 @@ def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
 
 
 def media_type(stub: Stub, stated: str = "") -> str:
-    """The type of a file, without parameters."""
+    """The media type of a stored file, without parameters. The `stated` type is used unless the
+    file's first bytes show a different one."""
     stated = stated.partition(";")[0] if _MEDIA_TYPE.fullmatch(stated.partition(";")[0]) else ""
     return detect_mime(stub.spelled(Spelling()), stated) or UNKNOWN_TYPE

@@ -1,14 +1,15 @@
-"""Stubs: what a stored message has in place of the base64 of a file.
+"""Defines stubs, the short stand-ins that replace a file's base64 in a stored message.
 
     {"type": "image", "data": "iVBORw0KGgo…<2 MB>"}    as it was sent
     {"type": "image", "data": "iVBORw0KGgo…<1 KB>"}    as it is stored, with a "file_key"
 
-A stub is itself base64, and begins like its file. So all code that finds media, converts it between
-formats or shortens a message treats it as the file. Its end names the file, with its measures and
-the way it was spelled. The file takes its place only while a response is sent.
+A stub is valid base64 and starts with the same bytes as its file, so code that finds media,
+converts formats or truncates messages treats it as the file. The end of the stub records the file's
+hash, its measurements and how it was encoded. The real content is put back only while a response is
+sent.
 
-Invariant: a stub counts only if it has the `file_key` of its message, which is random and never
-leaves the store. So no text of a client is mistaken for one.
+Invariant: a stub is valid only if it contains the `file_key` of its message, which is random and
+never leaves the store. A client's text therefore cannot be mistaken for a stub.
 """
 
 import re
@@ -19,11 +20,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 STUB_CHARS: Final = 1024
-"""More than the shortest base64 that counts as media inside a text."""
+"""The length of a stub, the stand-in for a stored file. It exceeds `IN_TEXT_CHARS_MIN`, so that a
+stub inside longer text is still recognised as media."""
 
 KEY_CHARS: Final = 20
 SIGN: Final = "StoredFile01"
-"""Stands in each stub, between the file's beginning and the key."""
+"""The fixed string that identifies a file stub. It comes after the file's first bytes and before
+the key."""
 
 
 _FIELDS = Struct(">32sI??B??5Id")
@@ -40,39 +43,42 @@ TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 
 
 class Spelling(NamedTuple):
-    """How a content is written in JSON. The default is what every provider reads."""
+    """How a file's content was encoded in a JSON string. The default is standard base64, which
+    every provider accepts."""
 
     is_url_safe: bool = False
     is_padded: bool = True
     line_chars: int = 0
-    """A multiple of 4; 0 without line breaks."""
+    """The length of each line of base64, a multiple of 4; 0 if there are no line breaks."""
     has_returns: bool = False
     """Whether lines end with CR LF."""
     is_text: bool = False
-    """The content itself instead of its base64."""
+    """Whether the content is written as plain text instead of base64."""
 
 
 class Measures(NamedTuple):
-    """What counts and the limits of providers need of a content. 0 is unknown."""
+    """The properties of a file that are needed to count its tokens and to check providers' limits.
+    0 means unknown."""
 
     width: int = 0
     height: int = 0
     pages: int = 0
     streams: int = 0
-    """At least 1 for a PDF whose pages are unknown. Both are 0 unless a provider can open it."""
+    """The number of streams in a PDF whose page count is unknown, at least 1. Both `streams` and
+    `pages` are 0 for a PDF that a provider could not open."""
     text_tokens: int = 0
-    """An estimate, if the content is UTF-8."""
+    """The estimated number of tokens if the file is UTF-8 text, otherwise 0."""
     duration_s: float = 0.0
 
 
 class Stub(NamedTuple):
-    """A stub, taken apart."""
+    """The parsed form of a stub, the short stand-in for a file's base64 in a stored message."""
 
     beginning: str
-    """The first `BEGINNING_CHARS` of the file's base64."""
+    """The first `BEGINNING_CHARS` characters of the file's base64."""
     key: str
     digest: bytes
-    """The SHA-256 of the content."""
+    """The SHA-256 hash of the file's content."""
     size_bytes: int
     spelling: Spelling
     measures: Measures
@@ -87,13 +93,14 @@ class Stub(NamedTuple):
         return -(-self.size_bytes // 3) * 4
 
     def spelled(self, spelling: Spelling) -> str:
-        """The stub of the same content, in a spelling with the standard alphabet."""
+        """The text of a stub for the same file in another encoding. `spelling` must use the
+        standard base64 alphabet."""
         beginning = self.beginning.encode().translate(TO_STANDARD).decode()
         return self._replace(beginning=beginning, spelling=spelling).text
 
 
 def parse_stub(text: str) -> Stub | None:
-    """The stub that a text is, whatever its key."""
+    """Parse `text` as a file stub, without checking its key. Returns None if it is not a stub."""
     if not text.startswith(SIGN, BEGINNING_CHARS) or text[STUB_CHARS:].strip():
         return None
     match = _STUB.match(text[:STUB_CHARS].encode(errors="replace"))
@@ -101,13 +108,15 @@ def parse_stub(text: str) -> Stub | None:
 
 
 def base64_chars(data: str) -> int:
-    """The length of base64, or of what it is the stub of."""
+    """The length of base64 `data`. For a file stub, this is the length of the real file's
+    base64."""
     stub = parse_stub(data)
     return len(data) if stub is None else stub.base64_chars
 
 
 def find_stubs(json: bytes, keys: Container[str] | None = None) -> Iterator[tuple[int, Stub]]:
-    """The stubs with one of these keys, or with any, each with its position."""
+    """Yield the byte offset and the parsed form of each file stub in `json`. If `keys` is given,
+    stubs with other keys are skipped."""
     end, sign = 0, json.find(_SIGN, BEGINNING_CHARS)
     while sign >= 0:
         match = _STUB.match(json, sign - BEGINNING_CHARS) if sign - BEGINNING_CHARS >= end else None
@@ -118,18 +127,22 @@ def find_stubs(json: bytes, keys: Container[str] | None = None) -> Iterator[tupl
 
 
 def inline_bytes(json: bytes, keys: Container[str]) -> int:
-    """The size of the base64 that the stubs with these keys stand for."""
+    """The total base64 size of the files whose stubs in `json` have one of these keys."""
     return sum([stub.base64_chars for _, stub in find_stubs(json, keys)])
 
 
 def data_url_header(json: bytes, start: int) -> re.Match[bytes] | None:
-    """The beginning of the data URL whose base64 begins at `start`. Its group is the media type."""
+    """Match the `data:…;base64,` header that ends at the offset `start`, if there is one. Group 1
+    is the media type."""
     return _HEADER.search(json, max(0, start - _HEADER_CHARS_MAX), start)
 
 
 def by_digests(json: bytes) -> bytes:
-    """The JSON with only the digest of each file, for checksums: the same file may come again with
-    another key, or as a reference."""
+    """Replace each file stub in `json` with the hash of its file.
+
+    Checksums use this form, because the same file may be sent again with another key, or as a
+    reference.
+    """
     if _SIGN not in json:
         return json
     pieces, end = [], 0
@@ -141,7 +154,7 @@ def by_digests(json: bytes) -> bytes:
 
 
 def with_notes(text: str, note: str = "[file]") -> str:
-    """A text with a note in place of each stub."""
+    """Replace each file stub in `text` with `note`."""
     if SIGN not in text:
         return text
     for _, stub in find_stubs(text.encode()):
@@ -164,22 +177,23 @@ _KEY_NAME = b',"file_key":'
 
 
 def key_field(key: str) -> bytes:
-    """The member that a message with files has, behind another one."""
+    """The JSON field `file_key` with a leading comma, to append to a message that has files."""
     return b'%b"%b"' % (_KEY_NAME, key.encode())
 
 
 def may_have_files(json: bytes) -> bool:
-    """Whether one of the stored messages in this JSON may have files. A quick check."""
+    """Whether any stored message in this JSON may have files. A quick check; false positives are
+    possible."""
     return _KEY_NAME in json
 
 
 def file_keys(bodies: Iterable[bytes]) -> set[str]:
-    """The keys of stored messages."""
+    """The `file_key` of each of these stored messages that has one."""
     return {key for body in bodies if _KEY_NAME in body and (key := _keyed(body).file_key)}
 
 
 def without_keys(json: bytes, keys: Container[str]) -> bytes:
-    """The JSON without the members that have these keys."""
+    """Remove from `json` every `file_key` field whose value is in `keys`."""
     first, *rest = json.split(_KEY_NAME)
     size = KEY_CHARS + 2
     return first + b"".join(

@@ -1,4 +1,4 @@
-"""Images, files, audio and video in the dialects of all SDKs, read into one shape."""
+"""Reads images, documents, audio and video from the formats of all SDKs into one type, `Media`."""
 
 import re
 from base64 import b64decode, b64encode
@@ -13,52 +13,56 @@ from context_windows.messages.shapes import Part, object_or_empty, provider_opti
 PDF = "application/pdf"
 UNKNOWN_TYPE = "application/octet-stream"
 BINARY_TYPES = ("image/", "audio/", "video/", PDF)
-"""The beginnings of the media types that a model does not read as text."""
+"""The prefixes of the media types that a model does not read as text."""
 
 MIME_FIELDS = ("mediaType", "media_type", "mimeType", "mime_type")
-"""The members in which an object may state its media type."""
+"""The fields in which an object may declare its media type."""
 
 DATA_FIELDS = ("data", "blob", "base64")
-"""The members of an object that may be base64."""
+"""The fields in which an object may hold base64 data."""
 
 IMAGE_STARTS = ("iVBORw0KGg", "/9j/", "R0lGOD", "UklGR")
-"""How the base64 of a PNG, a JPEG, a GIF and a WebP begins."""
+"""The first characters of a base64-encoded PNG, JPEG, GIF and WebP file."""
 PDF_START = "JVBERi0"
 
 UNREADABLE = -1
-"""The number of pages of a PDF that is cut off, needs a password, or is no PDF."""
+"""The page count reported for a PDF that is truncated, needs a password, or is not really a PDF."""
 
 SPEECH_TYPES = ("audio", "input_audio", "output_audio")
-"""The types of parts that may have a `transcript`: in OpenAI's answers and Realtime items."""
+"""The types of audio parts that may have a `transcript`, in OpenAI's responses and Realtime
+items."""
 
 GENERATED_IMAGE = "image_generation_call"
-"""The type of OpenAI's item that has an image in its `result`."""
+"""The type of the OpenAI item whose `result` field holds a generated image."""
 
 
 class Media(NamedTuple):
-    """A file of any kind. One of `data`, `url` and `file_id` says where its content is."""
+    """An image, audio, video or document in a message. Its content is given by one of `data`, `url`
+    and `file_id`."""
 
     kind: str
-    """image, audio, video or file."""
+    """The kind of media: `image`, `audio`, `video` or `file`."""
     mime: str
-    """Its IANA media type, "" if unknown."""
+    """The IANA media type; "" if unknown."""
     data: str = ""
-    """Base64, or its stub (`file_stubs`)."""
+    """The content as base64, or the stub that stands in for a stored file (see `file_stubs`)."""
     url: str = ""
     file_id: str = ""
-    """An id that only the provider to which it was uploaded knows."""
+    """The id of an uploaded file. It is valid only at the provider that received the upload."""
     name: str = ""
     is_mislabelled: bool = False
-    """Whether its part states another type than its bytes show. `mime` is that of the bytes."""
+    """Whether the declared media type differs from the type detected in the content. `mime` is the
+    detected type."""
 
     @property
     def data_url(self) -> str:
-        """The content as one URL: inline as `data:`, else where it lies."""
+        """A `data:` URL if the content is inline, otherwise the file's remote URL."""
         return f"data:{self.mime};base64,{self.data}" if self.data else self.url
 
 
 class Claims(NamedTuple):
-    """What a part states about its file. 0 or "" stands for what it does not state."""
+    """The properties that a media part declares about its file, unverified. A value of 0 or ""
+    means that the property is not declared."""
 
     width: float
     height: float
@@ -67,20 +71,20 @@ class Claims(NamedTuple):
     detail: str
     """OpenAI's setting for the resolution of an image."""
     providers: list[str]
-    """Those that the part names. Anthropic's parts have a `source`, and the AI SDK's have options
-    by provider."""
+    """The providers that the part appears to be written for: the keys of the AI SDK's provider
+    options, and `anthropic` if the part has a `source` object."""
 
 
 def parse_media(part: Part) -> Media | None:
-    """The media that a part carries in any SDK's shape, None if it is no media or has no
-    content."""
+    """Read the media in a part of any SDK's format. Returns None if the part is not media or has no
+    usable content."""
     row = MEDIA_TYPES.get(part["type"])
     return row.read(part) if row else None
 
 
 def is_empty_file(part: Part) -> bool:
-    """Whether a media part has its file inline, but that is empty or no base64, as a failed upload
-    or screenshot leaves it."""
+    """Whether a media part has inline data that is empty or not valid base64, as happens after a
+    failed upload or screenshot."""
     if part["type"] not in MEDIA_TYPES or parse_media(part) or document_text(part):
         return False
     holders = (part, *[object_or_empty(part.get(name)) for name in _NESTED])
@@ -104,24 +108,25 @@ def _has_inline_field(holder: dict[str, Any], part: Part) -> bool:
 
 
 def file_part(mime: str, data: str) -> Part:
-    """The part for base64 or a data URL."""
+    """Create a file part from base64 data or a data URL."""
     return {"type": "file", "mediaType": mime, "data": data}
 
 
 def stated_mime(holder: Mapping[str, Any]) -> str:
-    """The media type that an object states, "" if it states none."""
+    """The media type that an object declares; "" if it declares none."""
     return next((holder[name] for name in MIME_FIELDS if type(holder.get(name)) is str), "")
 
 
 def media_kind(part: Mapping[str, Any]) -> str:
-    """The `Media.kind` of a file by its labels, also if it has no content."""
+    """The `Media.kind` of a part, judged by its `type` and declared media type. This also works for
+    a part without content."""
     row = MEDIA_TYPES.get(str(part.get("type")))
     return _kind(row.kind if row else "file", stated_mime(part))
 
 
 def is_media_block(value: Mapping[str, Any]) -> bool:
-    """Whether an object in a tool's output has the type of a media part, and is no ordinary JSON.
-    That has such types too, as in a list of files."""
+    """Whether an object in a tool's output is a media block. The type `file` alone is not enough,
+    because ordinary JSON such as a directory listing uses it too."""
     row = MEDIA_TYPES.get(str(value.get("type")))
     return row is not None and (row.kind != "file" or any(name in value for name in _FILE_FIELDS))
 
@@ -130,7 +135,8 @@ _FILE_FIELDS = (*DATA_FIELDS, *MIME_FIELDS, "source", "file", "file_data", "file
 
 
 def read_claims(part: Part, number_max: int) -> Claims:
-    """The claims of a media part. A number counts only if it is in `(0, number_max]`."""
+    """Read the size, page count, duration and other properties that a media part declares. Numbers
+    outside `(0, number_max]` are ignored."""
     nested = (part.get(name) for name in _NESTED)
     holders = [part, *(each for each in nested if isinstance(each, dict))]
 
@@ -152,11 +158,12 @@ def read_claims(part: Part, number_max: int) -> Claims:
 
 
 _NESTED = ("image_url", "image", "file", "input_audio", "audio", "video", "source")
-"""The members of a part in which an object may describe its file."""
+"""The fields of a media part that may hold a nested object describing the file."""
 
 
 def document_text(part: Part) -> str:
-    """The text of a file that is not in base64: Anthropic's documents, and a `data:` URL."""
+    """The content of a document that is given as plain text instead of base64, in an Anthropic
+    document block or a `data:text/` URL. Returns "" for other parts."""
     source, url = object_or_empty(part.get("source")), string_or_empty(part.get("url"))
     if source.get("type") not in ("text", "content"):
         return unquote(url.partition(",")[2]) if url.startswith("data:text/") else ""
@@ -169,8 +176,11 @@ def document_text(part: Part) -> str:
 def _build_media(
     kind: str, mime: Any, location: Any, name: Any = None, file_id: Any = None
 ) -> Media | None:
-    """`where` is a URL, a `data:` URL or plain base64. None if no provider could load it, such as a
-    `blob:` URL, which only the browser knows."""
+    """Build a `Media` from `location`, which is a URL, a `data:` URL or plain base64.
+
+    Returns None if no provider could load the content, as with a `blob:` URL, which is valid only
+    in a browser.
+    """
     mime = mime if isinstance(mime, str) else ""
     name = name if isinstance(name, str) else ""
     if not isinstance(location, str) or not location:
@@ -178,7 +188,7 @@ def _build_media(
     if location.startswith("data:"):
         header, comma, data = location[5:].partition(",")
         if not comma or not header.endswith(";base64"):
-            return None  # text that is not base64 is rare, and no provider takes it as a file
+            return None  # Data URLs without base64 are rare, and no provider accepts them.
         mime = header[: -len(";base64")].partition(";")[0] or mime
     elif location.startswith(("http://", "https://", "gs://", "s3://")):
         return Media(_kind(kind, mime), mime, url=location, name=name)
@@ -186,18 +196,18 @@ def _build_media(
         data = location
     data = _standard_base64(data)
     found = detect_mime(data, mime)
-    # A part without any type needs none, but a data URL does.
+    # A part may omit its type without being mislabelled, but a data URL may not.
     is_stated = location.startswith("data:") or ("/" in mime and "*" not in mime)
     media = Media(_kind(kind, found), found, data, name=name)
     return media._replace(is_mislabelled=is_stated and found != mime) if data else None
 
 
 def _standard_base64(data: str) -> str:
-    """The same bytes in the only alphabet that all providers read, "" if there are none. Gemini's
-    SDK writes the alphabet for URLs, and mail programs write lines."""
+    """Convert `data` to standard base64, the only form that all providers accept; "" if it is
+    invalid. Gemini's SDK uses the URL-safe alphabet, and mail programs insert line breaks."""
     if stub := parse_stub(data):
         return stub.spelled(Spelling())
-    # Releases of Python decode surplus or inner padding differently, so none may pass.
+    # Python versions decode extra or misplaced padding differently, so it is always normalized.
     padding = data.encode().translate(None, _ALPHABET).decode()
     if len(data) % 4 == 0 and padding in ("", "=", "==") and data.endswith(padding):
         return data  # Ten times faster than decoding it.
@@ -237,12 +247,16 @@ _BEGINNINGS = [
         (rb"\x1aE\xdf\xa3", "video/webm video/x-matroska audio/webm audio/x-matroska"),
     )
 ]
-"""What a file begins with, and the types that it may have then, the usual one first."""
+"""File signatures (magic bytes), each with the media types that it allows, most common first."""
 # fmt: on
 
 
 def detect_mime(data: str, stated: str) -> str:
-    """Clients name a type by a file's ending, or say `image/*`. Providers refuse a wrong one."""
+    """Return the media type of base64 `data`: `stated` unless the first bytes show another type.
+
+    Clients often guess the type from a file extension or send `image/*`, and providers reject a
+    wrong type.
+    """
     if stated.startswith(("audio/pcm", "audio/L16", "audio/l16")):
         return stated  # Raw samples may begin with anything.
     if "/" in stated and "*" not in stated and not stated.startswith((*BINARY_TYPES, UNKNOWN_TYPE)):
@@ -259,7 +273,8 @@ def detect_mime(data: str, stated: str) -> str:
 
 
 def is_error_page(media: Media) -> bool:
-    """Whether an inline image is HTML, XML or JSON, as a failed download leaves it."""
+    """Whether an inline image really contains HTML, XML or JSON, as happens after a failed
+    download."""
     is_image = media.kind == "image" and "svg" not in media.mime
     return is_image and _MARKUP.match(b64decode(media.data[:64])) is not None
 
@@ -268,7 +283,8 @@ _MARKUP = re.compile(rb'(?:\xef\xbb\xbf)?\s*(?:<[!?a-zA-Z]|\{\s*")')
 
 
 def relabelled(part: Part, media: Media) -> Part:
-    """A file's part in its own shape, with the type that its bytes have."""
+    """A copy of a media part, in the same format, that declares the type detected in its
+    content."""
     result = {}
     for name, value in part.items():
         if name in MIME_FIELDS:
@@ -284,7 +300,8 @@ def relabelled(part: Part, media: Media) -> Part:
 
 
 def decoded_text(data: str) -> str:
-    """The text in base64, "" if there is none. For a stub it is the stub of the text."""
+    """Decode base64 as UTF-8 text; "" if it is not text. For the stub of a stored text file,
+    returns a stub that is later replaced by the plain text."""
     if stub := parse_stub(data):
         return stub.spelled(Spelling(is_text=True)) if stub.measures.text_tokens else ""
     try:
@@ -294,7 +311,7 @@ def decoded_text(data: str) -> str:
 
 
 def text_in(media: Media) -> str:
-    """What a file of text says, behind its name. "" for all other media."""
+    """The content of a text file, preceded by its name if it has one; "" for other media."""
     family, _, subtype = media.mime.partition(";")[0].lower().partition("/")
     text = decoded_text(media.data) if family == "text" or subtype in _TEXT_SUBTYPES else ""
     if not text.strip():
@@ -317,7 +334,7 @@ def _input_image(part: Part) -> Media | None:  # openai-responses
 
 def _input_audio(part: Part) -> Media | None:  # openai
     value = part.get("input_audio")
-    if not isinstance(value, dict):  # Mistral has the base64 or the URL itself there.
+    if not isinstance(value, dict):  # Mistral puts the base64 or the URL directly in this field.
         location = value or part.get("audio_url")
         return _build_media("audio", "audio/*", location, file_id=part.get("file_id"))
     format = value.get("format")
@@ -325,7 +342,7 @@ def _input_audio(part: Part) -> Media | None:  # openai
     return _build_media("audio", mime, value.get("data"))
 
 
-def _by_url(part: Part) -> Media | None:  # openai as Mistral, OpenRouter and vLLM have it
+def _by_url(part: Part) -> Media | None:  # openai, as used by Mistral, OpenRouter and vLLM
     kind = part["type"].removesuffix("_url")
     value = part.get(part["type"])
     location = value.get("url") if isinstance(value, dict) else value
@@ -358,13 +375,14 @@ def _image(part: Part) -> Media | None:  # anthropic, ai-sdk-model, langchain
 
 
 def _location(part: Part) -> Any:
-    """`data` of ai 7 and of uploads is an object: {"type": "url" or "data" or "reference", …}."""
+    """The URL or base64 of a part's file. In AI SDK 7 and in uploads, `data` is an object whose
+    `type` is `url`, `data` or `reference`."""
     data = part.get("data")
     if isinstance(data, dict):
         data = data.get("data") or data.get("url")
     url = part.get("url")
     if isinstance(url, str) and url:
-        return url if ":" in url else None  # A relative URL means something to the app only.
+        return url if ":" in url else None  # Only the app can resolve a relative URL.
     return data or part.get("base64")
 
 
@@ -377,7 +395,7 @@ def _source(part: Part, kind: str = "file") -> Media | None:  # anthropic
     return _build_media(kind, mime, location, part.get("title"), source.get("file_id"))
 
 
-def _plain(part: Part) -> Media | None:  # langchain, and `audio` of an openai answer
+def _plain(part: Part) -> Media | None:  # langchain, and `audio` in an openai response
     kind = part["type"].removeprefix("output_")
     mime = part.get("mime_type") or part.get("mediaType") or f"{kind}/*"
     return _build_media(kind, mime, _location(part), None, part.get("file_id"))
@@ -400,7 +418,8 @@ MEDIA_TYPES = {
     "input_audio": _MediaType("audio", _input_audio),
     "input_file": _MediaType("file", _input_file),
 }
-"""The values of `type` for media parts, in this product and in the common SDKs."""
+"""The `type` values of media parts in Context Store and the common SDKs, each with its kind of
+media and the function that reads it."""
 
 _OFFICE = "application/vnd.openxmlformats-officedocument"
 # fmt: off
@@ -416,5 +435,5 @@ BEDROCK_FORMATS = {
     "audio/aac": "aac", "audio/mp4": "m4a", "audio/webm": "webm", "audio/opus": "opus",
     "audio/mp3": "mp3", "audio/x-wav": "wav", "audio/wave": "wav", "audio/x-m4a": "m4a",
 }
-"""The `format` of Bedrock's blocks, by media type."""
+"""Maps a media type to the value of `format` in Bedrock's content blocks."""
 # fmt: on

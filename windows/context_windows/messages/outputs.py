@@ -1,13 +1,15 @@
-"""Divides a tool's output into text and media. Writers and the counter both use this, so that
-base64 is either sent and counted as media, or sent and counted as text.
+"""Splits a tool's output into text and media.
+
+Both request writing and token counting use this module, so base64 is always counted the way it is
+sent: either as media or as text.
 
     rest, media = split_media({"title": "Home", "image": "data:image/png;base64,iVBORw0KGgo…"})
     rest    # {"title": "Home", "image": "[image 1]"}
     media   # [{"type": "file", "mediaType": "image/png", "data": "iVBORw0KGgo…"}]
 
-Media are a data URL, base64 with its media type in the same object (the Model Context Protocol's
-images, audio and embedded resources), and base64 that begins like a common image or a PDF. They may
-stand at any depth, in JSON that is a string, and inside a longer text.
+Three things count as media: a data URL, base64 with a media type in the same object (the Model
+Context Protocol's images, audio and embedded resources), and base64 that starts like a common image
+or a PDF. They are found at any depth, in JSON inside a string, and inside longer text.
 """
 
 import re
@@ -49,21 +51,25 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import Part, as_text, compact
 
 MEDIA_TEXT = "[media of the tool results above]"
-"""Stands with media that results cannot hold, and in a result that was nothing else."""
+"""The caption for media that are sent in a separate message because the provider's tool results
+cannot hold them. It is also the text of a result that contained only media."""
 
 IN_TEXT_CHARS_MIN: Final = 1000
-"""Shorter base64 inside a longer text stays text, such as an icon in a style sheet that a model
-edits."""
+"""The minimum length at which base64 inside longer text is treated as media. Shorter base64 stays
+text, such as an icon in a style sheet that the model is editing."""
 
 DATA_CHARS_MIN: Final = 32
-"""Minimum length of base64 that is a whole value. No file is shorter, but a name may be."""
+"""The minimum length at which a whole JSON string is treated as base64 media. No real file is
+shorter, but a name can be."""
 
 DEPTH_MAX: Final = 64
-"""Deeper values stay text. JSON in a string has no other limit."""
+"""Values nested deeper than this are not searched for media. The limit is needed because nothing
+else bounds the depth of JSON inside a string."""
 
 _TEXT_TYPES = ("text", "input_text", "output_text")
 _SCREENSHOT_TYPES = ("computer_screenshot", "input_image")
-"""OpenAI's computer tool returns one such block, without a list around it."""
+"""The block types of screenshots. OpenAI's computer tool returns a single such block, not a
+list."""
 _OPTION_FIELDS = frozenset(
     {
         *("type", "annotations", "citations", "logprobs", "cache_control", "extras", "bedrock"),
@@ -79,7 +85,8 @@ _HINTS = [
     (letter, [hint for hint in (";base64,", *MIME_FIELDS, *_BEGINNINGS) if letter in hint])
     for letter in ";T_R/"
 ]
-"""Each has one of these letters. A search for one letter is many times faster."""
+"""Substrings that suggest media, grouped by a character that they contain. The character is
+searched first, because that is many times faster."""
 
 _HEADER = r"data:[\w.+-]{1,64}/[\w.+-]{1,128}(?:;[\w.+-]{1,32}=[^;,\s]{0,128}){0,4};base64,"
 _START = f"(?:{_HEADER}|(?={'|'.join(_BEGINNINGS)}))"
@@ -88,17 +95,19 @@ _IN_TEXT = re.compile(rf"(?<![\w+/]){_START}([\w+/]{{{IN_TEXT_CHARS_MIN},}}+=*+)
 
 
 class Split(NamedTuple):
-    """A tool's output without its media, and the media."""
+    """A tool's output, split into the media that it contained and everything else."""
 
     rest: Any
-    """The output in its own shape, with a label such as `[image 1]` in place of each file."""
+    """The output with its structure preserved, and a label such as `[image 1]` in place of each
+    file."""
     media: list[Part]
-    """The files as parts, each once. Empty if `rest` is the output itself."""
+    """The extracted files as message parts, without duplicates. If there are none, `rest` is the
+    unchanged output."""
 
 
 def contents(result: Piece) -> str | list[Piece]:
-    """A result's output as text, or as text and media if media is in it. Never blank. The counter
-    counts what this returns."""
+    """Return the output of a tool result as it is sent to the model and counted: a string, or a
+    list of text and media pieces if it contains media. The result is never blank."""
     value = result.value
     if isinstance(value, str) and not may_hold_media(value):
         return value if value and not value.isspace() else NO_OUTPUT
@@ -114,7 +123,8 @@ def contents(result: Piece) -> str | list[Piece]:
 
 
 def text_and_media(result: Piece) -> tuple[str, list[Piece]]:
-    """A result's output for providers whose results hold text only."""
+    """Return the text and the media of a tool result separately, for providers whose tool results
+    can hold only text."""
     found = contents(result)
     if isinstance(found, str):
         return found, []
@@ -123,7 +133,7 @@ def text_and_media(result: Piece) -> tuple[str, list[Piece]]:
 
 
 def may_hold_media(text: str) -> bool:
-    """Whether a text or JSON may contain media. A quick check; false positives are possible."""
+    """Whether text or JSON may contain media. A quick check; false positives are possible."""
     if len(text) >= DATA_CHARS_MIN:
         for letter, hints in _HINTS:
             if letter in text:
@@ -134,7 +144,7 @@ def may_hold_media(text: str) -> bool:
 
 
 def split_media(output: Any) -> Split:
-    """Take the media out of a tool's output."""
+    """Extract the media from a tool's output, leaving a label in place of each file."""
     if not may_hold_media(as_text(output)):
         return Split(output, [])
     found = _MediaExtractor()
@@ -143,8 +153,8 @@ def split_media(output: Any) -> Split:
 
 
 def image_spans(text: str) -> list[tuple[int, int]]:
-    """The positions of the images inside a text. The writers send each as an image, but only if it
-    is whole."""
+    """The start and end offsets of the complete base64 images in `text`. These are sent as images,
+    so truncation must not split them."""
     if not any(start in text for start in IMAGE_STARTS):
         return []
     found = filter(_is_complete, _IN_TEXT.finditer(text))
@@ -152,16 +162,17 @@ def image_spans(text: str) -> list[tuple[int, int]]:
 
 
 def _is_complete(file: re.Match[str]) -> bool:
-    """A provider refuses the whole request for a file that a tool has cut off."""
+    """Whether matched base64 looks complete. A provider rejects the whole request if it contains a
+    file that a tool has truncated."""
     return len(file[1]) % 4 == 0 and not file.string.startswith(("..", "…", "["), file.end())
 
 
 def _content_blocks(result: Piece) -> list[Part]:
-    """The content blocks that make up a result. Empty if its output is data.
+    """The content blocks that make up a tool result. Empty if the output is ordinary data.
 
-    A tool's own JSON can look like a block, as `{"type": "ticket", "text": "…", "id": 4711}` does.
-    Reading it as one would lose its other fields. So the format decides where it can. Where it
-    cannot, a list counts as blocks only if that loses nothing.
+    A tool's own JSON can look like a block, as `{"type": "ticket", "text": "…", "id": 4711}` does,
+    and reading it as one would lose its other fields. If the format declares what the output is,
+    that decides. Otherwise a list is treated as blocks only if no field would be lost.
     """
     value, output = result.value, result.part.get("output")
     declared = output.get("type") if isinstance(output, dict) and output is not value else None
@@ -177,7 +188,7 @@ def _content_blocks(result: Piece) -> list[Part]:
 
 
 def _is_block(value: Any) -> bool:
-    """Whether a value has the type and the content of a text or a file in some SDK."""
+    """Whether a value is a text block or a media block in the format of any SDK."""
     if not isinstance(value, dict) or not isinstance(value.get("type"), str):
         return False
     if isinstance(value.get("text"), str):
@@ -191,11 +202,11 @@ def _is_block(value: Any) -> bool:
 
 def _has_only_block_fields(block: Part) -> bool:
     given = {name for name, value in block.items() if value is not None}
-    if str(block.get("id")).startswith("lc_"):  # LangChain numbers its blocks.
+    if str(block.get("id")).startswith("lc_"):  # LangChain adds such ids to its blocks.
         given.remove("id")
     if "text" in given:
         return given <= _TEXT_FIELDS
-    # A file that is inline, or in a field that only an SDK has, cannot be a tool's own data.
+    # Only a block with an ordinary URL could be a tool's own data, so only its fields are checked.
     return "url" not in given or str(block["url"]).startswith("data:") or given <= _LINK_FIELDS
 
 
@@ -210,7 +221,8 @@ def _content(part: Part, result: Piece) -> list[Piece]:
 
 
 def _output_pieces(output: Any, result: Piece) -> list[Piece]:
-    """An output of any shape as its text, and the media that was inside it."""
+    """Convert a tool output of any shape to a text piece, followed by pieces for the media in
+    it."""
     rest, files = split_media(output)
     text = as_text(rest)
     message, position = result.message, result.position
@@ -221,8 +233,8 @@ def _output_pieces(output: Any, result: Piece) -> list[Piece]:
 
 
 def _typed(part: Part) -> Part:
-    """Media of a tool's output under the names that media of a message has. In an AI SDK output it
-    has names of its own: `image-data`, `file-url` …"""
+    """Give a media block from a tool's output the type and field names that media have in messages.
+    The AI SDK uses different types in outputs, such as `image-data` and `file-url`."""
     kind = part["type"]
     if kind.endswith(("-data", "-url", "-id", "-reference")):
         kind = kind.partition("-")[0]
@@ -246,7 +258,7 @@ class _MediaExtractor:
             return value
         labels = self._field_labels(value)
         if labels and value.get("type") in ("image", "audio") and "mimeType" in value:
-            # An MCP client may read the rest, and would take a label for the data.
+            # An MCP client may read the rest, and would mistake a label for base64 data.
             return {"type": "text", "text": " ".join(labels.values())}
         return {
             name: labels.get(name) or self.without_media(each, depth + 1)
@@ -254,7 +266,8 @@ class _MediaExtractor:
         }
 
     def _field_labels(self, value: dict[str, Any]) -> dict[str, str]:
-        """The labels for the members that are base64 of the object's media type."""
+        """Extract the base64 fields of an object that declares a media type, and return their
+        labels by field name."""
         mime = stated_mime(value)
         return {
             name: label
@@ -284,7 +297,8 @@ class _MediaExtractor:
         return label or match[0]
 
     def _extract(self, data: str, mime: str = "") -> str:
-        """Note a file and return its label. "" if it is no inline file."""
+        """Record an inline file and return its label, such as `[image 1]`; "" if `data` is not an
+        inline file."""
         media = parse_media(file_part(mime, data))
         if media is None or not media.data:
             return ""
@@ -307,14 +321,14 @@ _ANY_IN_TEXT = re.compile(
 
 
 def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str, Any]:
-    """The part of message `seq` with notes in place of its media; itself if it has none. A text
-    loses its reasoning in tags.
+    """Replace the media in a part with short notes, or remove `<think>` reasoning from a text part.
 
         without_media({"type": "image_url", "image_url": {"url": "data:image/png;base64,iVBO…"}})
         # {"type": "text", "text": "[old image cleared]"}
 
-    The leader counts the result (`PartInfo.bare_tokens`), so it
-    need not find all that a model gets as media.
+    `seq` is the sequence number of the part's message. If there is nothing to remove, `part` itself
+    is returned. The result is counted separately (`PartInfo.bare_tokens`), so token counts stay
+    correct even if this function misses some media.
     """
     kind = part_kind(part)
     if kind == TEXT:
@@ -374,7 +388,8 @@ def _note(file: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _joined(output: Any) -> str | None:
-    """Blocks of text as one text, which every format takes as a result. None for all else."""
+    """Join text blocks into one string, which every format accepts as a tool result. Returns None
+    if the output contains anything else."""
     blocks = output if type(output) is list else [output]
     is_text = all(type(each) is dict and each.get("type") == "text" for each in blocks)
     if is_text and all(map(_has_only_block_fields, blocks)):

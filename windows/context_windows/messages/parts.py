@@ -1,15 +1,15 @@
-"""The one classifier of parts, and the two readings that build on it.
+"""Classifies the parts of a message, and reads them for compaction and for writing requests.
 
     part = {"type": "tool_use", "id": "a", "name": "search", "input": {}}
     part_kind(part)                 # CALL
-    describe_part(part, tokens=9)   # what the window rules need of it
-    to_pieces({"parts": [part]})    # what the writers of all formats need of it
+    describe_part(part, tokens=9)   # a PartInfo, for compaction
+    to_pieces({"parts": [part]})    # a list of Piece, for writing a request
 
-A `PartInfo` contains everything that the window rules need from a part, so applying a command
-normally parses no message bodies. It depends on its part alone.
+A `PartInfo` contains everything that compaction needs to know about a part, so updating a window
+normally parses no message bodies. It depends only on its part.
 
-A `Piece` has the content of a part in one neutral shape that all formats are written from.
-`to_pieces` is the first of the three steps from stored messages to a provider's request.
+A `Piece` holds the content of a part in one neutral shape, from which all formats are written.
+`to_pieces` is the first of the three steps that turn stored messages into a provider's request.
 """
 
 import re
@@ -34,36 +34,38 @@ encode_json = msgspec.json.Encoder().encode
 stored."""
 
 TEXT, REASONING, CALL, RESULT, CALL_AND_RESULT, OTHER = range(6)
-"""The kinds of part. `CALL_AND_RESULT` is a UI part such as `tool-search {toolCallId, state}`,
-which contains the call and, once it has ended, the result. `OTHER` is opaque."""
+"""The kinds of message part. `CALL` and `RESULT` are a tool call and a tool result.
+`CALL_AND_RESULT` is an AI SDK UI part such as `tool-search {toolCallId, state}`, which contains the
+call and, once the tool has finished, its result. `OTHER` is any part that we do not interpret."""
 PROVIDER_SUMMARY, MEDIA, HOSTED, UNSEEN = range(6, 10)
-"""Further kinds. `PROVIDER_SUMMARY` is what a provider's own compaction has made of all before it.
-`HOSTED` is a call or a result of a tool that the provider ran, in the provider's own shape.
-`UNSEEN` is only for the screen: no SDK sends it to a model."""
+"""Further kinds of message part. `PROVIDER_SUMMARY` is a summary of all earlier messages, made by
+the provider's own compaction. `HOSTED` is a call or result of a tool that the provider ran, in the
+provider's format. `UNSEEN` is only displayed to the user; no SDK sends it to a model."""
 
 STEP_START = "step-start"
 APPROVAL_REQUEST, APPROVAL_RESPONSE = "tool-approval-request", "tool-approval-response"
-"""In model messages of the AI SDK, the question whether a call may run is a call of its own. The
-person's response is its result."""
+"""The AI SDK's part types for asking a person whether a tool call may run. We treat the request as
+a tool call, and the person's response as its result."""
 
 PROGRAM, PROGRAM_OUTPUT = "program", "program_output"
-"""Items of OpenAI's responses: code of the model that OpenAI runs, and its result. They are stored
-as a call and a result. The calls that the code makes of the app's tools stand between them."""
+"""The Responses API's item types for code that the model wrote and OpenAI runs, and for that code's
+output. They are stored as a tool call and a tool result. Any calls that the code makes to the
+application's tools come between the two."""
 
 CLAUDE_TOOL_CHANGES = ("tool_addition", "tool_removal")
 TOOL_CHANGES = frozenset({*CLAUDE_TOOL_CHANGES, "additional_tools"})
-"""The types of parts that add or remove tools for the rest of a conversation: Claude's blocks, and
-OpenAI's item."""
+"""The part types that add or remove tools for the rest of a conversation, for Claude and OpenAI."""
 
 
 class PartType(NamedTuple):
-    """What the parts with one `type` are."""
+    """Describes the parts that have a given `type`: their kind, and which fields identify a tool
+    call."""
 
     kind: int
     id_fields: tuple[str, ...] = ()
-    """The first of these members that a part has is the id of its call."""
+    """The fields that may hold the id of the tool call. The first one present is used."""
     name_field: str = ""
-    """The member with the name of a call's tool."""
+    """The field that holds the name of the called tool."""
 
 
 PART_TYPES = {
@@ -82,141 +84,168 @@ PART_TYPES = {
     **dict.fromkeys(MEDIA_TYPES, PartType(MEDIA)),
     STEP_START: PartType(UNSEEN),
 }
-"""The types with a fixed name. `_type_of` knows the others by their beginning or their end."""
+"""The description of each part `type` with a fixed name. `_type_of` recognises the remaining types
+by their prefix or suffix."""
 
 _UI_TOOL = PartType(CALL_AND_RESULT, ("toolCallId",))
 
 OUTPUT_FIELDS = ("output", "content", "result")
-"""The fields of a result that may hold its output. A placeholder replaces the first one present."""
+"""The fields of a tool result that may hold its output. When the result is cleared, the placeholder
+replaces the first one present."""
 
 REASONING_TEXT_FIELDS = ("text", "thinking", "reasoning", "summary", "content")
-"""The fields of reasoning that may hold its text, as a string or in a list of blocks."""
+"""The fields of a reasoning part that may hold its text, as a string or as a list of blocks."""
 
 _PLAIN_REASONING_FIELDS = frozenset({"type", "text", "thinking", "state"})
-"""Fields of reasoning without anything that a provider needs back, such as a signature."""
+"""The fields of a reasoning part that carries nothing a provider needs back, such as a
+signature."""
 
 NO_OUTPUT = "(no output)"
-"""What a blank result reads: providers refuse blank text."""
+"""The text sent in place of a blank tool result, because providers reject blank text."""
 
 MARKER_TEXT = "[no result was received for this call]"
-"""The text that the store puts in place of a missing result."""
+"""The text sent in place of a tool result that never arrived."""
 
 DENIED_TEXT = "Tool call execution denied."
-"""The AI SDK's own text for a call that a person refused."""
+"""The result text for a tool call that a person denied. The AI SDK uses the same wording."""
 
 PLACEHOLDER_TEXT = "[old tool result of message seq {} cleared]"
-"""It names its message, so that a model with a tool for it can read it."""
+"""The template for the text that replaces a cleared tool result. It includes the message's sequence
+number, so that a model with a history tool can look up the original."""
 _PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
 
 COSTLY_SEQ = 7_390_581_746
-"""Stands for the seq while an edit is counted. No real one has more tokens."""
+"""The sequence number used in markers and placeholders while they are counted, before the real
+number is known. No real sequence number takes more tokens."""
 
 
 class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The output of a result as a window has it."""
+    """The compressed output of a tool result. Windows use it, while the history keeps the
+    original."""
 
     output: bytes
-    """As JSON."""
+    """The compressed output, encoded as JSON."""
     saved_tokens: int
-    """How much more the output of the history cost at its append."""
+    """The number of tokens that compression saved, as counted when the message was appended."""
 
 
 class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The properties of a part that the window rules use."""
+    """The facts about a message part that compaction needs, such as its kind and its token counts.
+    They are computed once, so that compaction does not parse the message again."""
 
     kind: int
     type: str
     tokens: int
     call_id: str = ""
-    """For calls and results."""
+    """The id that links a tool call to its result; empty for other parts."""
     name: str = ""
-    """The tool's name; empty for results."""
+    """The name of the called tool; empty for tool results and other parts."""
     ended: bool = False
-    """Whether the part has the call's result, and the result is not `running`."""
+    """Whether the part contains the final result of a tool call, rather than none or a `running`
+    one."""
     fixed: bool = False
-    """Whether a result must not be cleared: it reports an error, or the provider ran the tool and
-    accepts only its own result."""
+    """Whether this tool result must never be cleared. That applies to errors, to responses to
+    approval requests, and to tools that the provider ran, since it accepts only its original
+    result."""
     output_tokens: int = 0
-    """The share of `tokens` that is the output of a `CALL_AND_RESULT` part."""
+    """For a part that holds both a tool call and its result: how many of `tokens` are the
+    output."""
     blank: bool = False
     """Whether the part has no content for a model."""
     cut_tokens: tuple[int, ...] = ()
-    """The cost of the part at each depth of `cuts`, from 1. Empty if it is never cut."""
+    """The part's tokens after each truncation step (see `cuts`), mildest first. Empty if the part
+    is never truncated."""
     bare_tokens: int = 0
-    """The cost of the part `without_media`, or of a text `without_thoughts`; 0 if it has none."""
+    """The part's tokens once its media, or the `<think>` reasoning in its text, are removed (see
+    `without_media`); 0 if there is nothing to remove."""
     compressed: Compressed | None = None
-    """If it is there, all costs are those of the compressed part."""
+    """The compressed output of a tool result, if any. All token counts here then refer to the
+    compressed part."""
     identifier_tokens: bytes = b""
-    """What its identifiers cost in a list, if the leader has counted that; see `identifiers`."""
+    """The encoded token counts of the ids, paths and similar values in the part, for listing them
+    after the message is evicted (see `identifiers`). Empty if they were not counted."""
     sentence_tokens: bytes = b""
-    """The same for its sentences; see `notes`."""
+    """The encoded token counts of the part's sentences, for keeping them as notes after the message
+    is evicted (see `notes`). Empty if they were not counted."""
 
     def is_unseen(self) -> bool:
-        """Whether a model gets nothing of the part. A blank result reads `NO_OUTPUT` instead."""
+        """Whether nothing of this part is sent to a model. A blank tool result is still sent, as
+        `NO_OUTPUT`."""
         return self.blank and self.kind != RESULT
 
 
 class Signature(NamedTuple):
-    """What a provider needs to recognise its model's reasoning."""
+    """The opaque token by which a provider verifies or restores its model's earlier reasoning."""
 
     provider: str
-    """anthropic, openai, google or `envelopes.PROVIDER`."""
+    """The issuer of the signature: `anthropic`, `openai`, `google` or `envelopes.PROVIDER`."""
     value: str
-    """Empty if OpenAI keeps the reasoning and only gave its id."""
+    """The signature or the encrypted reasoning. Empty if OpenAI stores the reasoning and returned
+    only its id."""
     id: str = ""
     """OpenAI's id of the reasoning item."""
     is_redacted: bool = False
-    """Anthropic's `redacted_thinking`: the value is the reasoning itself, encrypted."""
+    """Whether this is Anthropic's `redacted_thinking`, where `value` is the encrypted reasoning
+    itself."""
 
 
 class Piece(msgspec.Struct, gc=False):
-    """A part, or one half of a part that holds a call and its result."""
+    """The content of a message part in a neutral shape, from which every request format is written.
+
+    A part that holds both a tool call and its result becomes two pieces.
+    """
 
     kind: int
-    """How it is written. That is the kind of its part, but for these cases: a call and its result
-    are two pieces, the transcript of sound and a summary in a text part are `TEXT`, and all that
-    only one provider or SDK can read is `OTHER`."""
+    """The kind of content to write, which is normally the kind of the part.
+
+    The exceptions: a combined call and result becomes a `CALL` and a `RESULT`; an audio transcript
+    and a provider's summary in a text part are `TEXT`; and anything that only one provider or SDK
+    can read is `OTHER`.
+    """
     part: Part
     message: Message
-    """The one that has the part."""
+    """The message that contains the part."""
     position: int
-    """Position of the part in its message."""
+    """The index of the part in its message."""
     text: str = ""
-    """Of text and reasoning."""
+    """The text of a text part or a reasoning part."""
     call_id: str = ""
     name: str = ""
-    """Of a call."""
+    """The name of the tool, for a tool call and for a result that names its tool."""
     value: Any = None
-    """A call's input, a result's output (see `contents`)."""
+    """The input of a tool call, or the output of a tool result (see `outputs.contents`)."""
     media: Media | None = None
     signature: Signature | None = None
     is_error: bool = False
     results: tuple["Piece", ...] = ()
-    """Of a call; filled by the arrangement."""
+    """The results of this tool call. They are filled in when messages are grouped into turns."""
     after_step: bool = False
-    """Whether a `step-start` of the AI SDK stands before it."""
+    """Whether an AI SDK `step-start` part precedes this piece."""
     is_refused: bool = False
-    """Whether the model would refuse its signature, or its provider a tool that another one ran."""
+    """Whether the target model would reject this piece as it is, because its signature is not valid
+    there or another provider ran the tool."""
     approvals: tuple[Part, ...] = ()
-    """Of a call: the AI SDK's request for a person's approval, and the response."""
+    """For a tool call: the AI SDK's request for a person's approval, and the response to it."""
     original: dict[str, Any] | None = None
-    """Its message as it came, if that was in the format of the request: see `formats.turns`."""
+    """The message exactly as the client sent it, if it was sent in the format that is now being
+    written; otherwise None. See `formats.turns`."""
     by_other_model: bool = False
-    """Whether its message names another model as its writer than the one that gets it."""
+    """Whether the message's metadata says that it was written by a model other than the one that
+    will receive the request."""
 
 
 # --- what a part is -----------------------------------------------------------------------------
 
 
 def part_kind(part: Mapping[str, Any]) -> int:
-    """The kind of a part."""
+    """Classify a message part as `TEXT`, `CALL`, `RESULT` or one of the other kinds."""
     return TEXT if len(part) == 2 and part["type"] == "text" else _type_of(part).kind
 
 
 def _type_of(part: Mapping[str, Any]) -> PartType:
     name: str = part["type"]
     known = PART_TYPES.get(name)
-    # A UI part `tool-NAME` has a `state`, also if the tool is named `call` or `result`.
+    # A tool named `call` or `result` gives a UI part a known type, so `state` tells them apart.
     if (known is None or "state" in part) and name.startswith("tool-"):
         return _UI_TOOL
     if known is None:
@@ -231,14 +260,14 @@ def _type_of(part: Mapping[str, Any]) -> PartType:
 
 
 def summary_provider(part: Mapping[str, Any]) -> str:
-    """anthropic or openai if the part is that provider's summary, else "". Claude's block has no
-    content if its compaction failed."""
+    """Return "anthropic" or "openai" if the part is a summary from that provider's own compaction,
+    otherwise "". A Claude block without content is a failed compaction, and does not count."""
     match part["type"]:
         case "compaction" if "content" in part:
             return "anthropic" if part["content"] else ""
         case "compaction":
             return "openai"
-        case "custom":  # This and the next are the AI SDK's.
+        case "custom":  # This case and the next are the AI SDK's shapes.
             return "openai" if part.get("kind") == "openai.compaction" else ""
         case "text" if part.get("text"):
             options = object_or_empty(provider_options(part).get("anthropic"))
@@ -247,10 +276,10 @@ def summary_provider(part: Mapping[str, Any]) -> str:
 
 
 def check_part(part: Mapping[str, Any], field: str = "part") -> None:
-    """Refuse a part that the window rules cannot interpret.
+    """Raise `FormatError` if a message part lacks a field that is needed to build a window.
 
-    Checks `type`, the text of a text part, and the ids and names of calls and results; all other
-    content is free. Raises `FormatError` that names `field`.
+    Only `type`, the text of a text part, and the ids and names of tool calls and results are
+    checked. `field` is the path of the part, for the error message.
     """
     part_type = part.get("type")
     if not isinstance(part_type, str) or not part_type:
@@ -279,14 +308,14 @@ def _id_field(part: Mapping[str, Any], spec: PartType) -> str:
 
 
 def _tool_name(part: Mapping[str, Any], spec: PartType) -> str:
-    """The name of the tool that a part calls; "" for a result."""
+    """The name of the tool that a part calls; "" for a tool result."""
     name = part["type"].removeprefix("tool-") if spec is _UI_TOOL else part.get(spec.name_field)
     return name if isinstance(name, str) and spec.kind != RESULT else ""
 
 
 def _outcome(part: Mapping[str, Any], kind: int) -> tuple[Any, bool] | None:
-    """The output of a part and whether it is an error. None if the part has no result, or waits for
-    it."""
+    """Return the tool output in a part, and whether it is an error. Returns None if the part is not
+    a result, or if its result has not arrived yet."""
     if kind == RESULT:
         output = part.get(output_field(part))
         if isinstance(output, dict) and part["type"] == "tool-result":
@@ -317,24 +346,26 @@ def _typed_output(output: dict[str, Any]) -> tuple[Any, bool]:
 
 
 def is_refused(part: Mapping[str, Any]) -> bool:
-    """Whether a person has refused the call of a UI part, and the model has not answered yet."""
+    """Whether this AI SDK UI part is a tool call that a person has denied, and to which the model
+    has not yet responded."""
     is_answered = part.get("state") == "approval-responded"
     return is_answered and object_or_empty(part.get("approval")).get("approved") is False
 
 
 def envelope_of(piece: Piece) -> str:
-    """The body of the envelope that reasoning carries, or ""."""
+    """The body of the envelope (see `envelopes`) in a piece of reasoning; "" if there is none."""
     signature = piece.signature
     return signature.value if signature and signature.provider == envelopes.PROVIDER else ""
 
 
 def is_hosted(piece: Piece) -> bool:
-    """Whether the provider ran the call itself, so that its result stands in the model's words."""
+    """Whether the provider ran this tool call itself. The result is then part of the assistant's
+    message."""
     return piece.part.get("providerExecuted") is True or piece.part["type"] == "mcp_call"
 
 
 def reasoning_text(part: Mapping[str, Any]) -> str:
-    """The readable text of reasoning; "" if it is all encrypted."""
+    """The readable text of a reasoning part; "" if all of it is encrypted."""
     for name in REASONING_TEXT_FIELDS:
         value = part.get(name)
         if type(value) is list:
@@ -346,14 +377,17 @@ def reasoning_text(part: Mapping[str, Any]) -> str:
 
 
 THOUGHTS_ALONE = "text-reasoning"
-"""The `PartInfo.type` of a text that has nothing but reasoning in tags."""
+"""The `PartInfo.type` of a text part that contains only reasoning in tags such as `<think>`."""
 
 _THOUGHTS = re.compile(r"(?as)\s*+(<(think|thinking|reasoning)>.*?</\2>|\[THINK].*?\[/THINK])\s*")
 
 
 def without_thoughts(text: str) -> str:
-    """A text without the reasoning in tags at its beginning, as servers without a reasoning parser
-    return it. The opening tag may have been in the prompt. Itself if there is none."""
+    """Remove leading reasoning in tags such as `<think>…</think>` from a model's text.
+
+    Servers without a reasoning parser return such text. The opening tag may be missing, because it
+    was part of the prompt. If there is no reasoning, the same string object is returned.
+    """
     if found := _THOUGHTS.match(text):
         return text[found.end() :]
     before, tag, rest = text.partition("\n</think>\n")
@@ -364,8 +398,11 @@ def without_thoughts(text: str) -> str:
 
 
 def describe_part(part: Mapping[str, Any], tokens: int, output_tokens: int = 0) -> PartInfo:
-    """The info of a part that `check_part` accepted. `tokens` is its cost, and `output_tokens` the
-    cost of the output alone for a `CALL_AND_RESULT` part."""
+    """Build the `PartInfo` for a part that has passed `check_part`.
+
+    `tokens` is the cost of the whole part. For a part that holds both a tool call and its result,
+    `output_tokens` is the cost of the output alone.
+    """
     part_type: str = part["type"]
     if part_type == "text":
         text = part["text"]
@@ -402,7 +439,8 @@ def describe_part(part: Mapping[str, Any], tokens: int, output_tokens: int = 0) 
 
 
 def with_compressed(message: dict[str, Any], parts: Sequence[PartInfo]) -> dict[str, Any]:
-    """A decoded message, changed to have the compressed outputs of its `parts`."""
+    """Replace the tool outputs in a decoded message with the compressed versions in `parts`.
+    Modifies `message` and returns it."""
     for part, info in zip(message["parts"], parts, strict=True):
         if info.compressed is not None:
             part[output_field(part)] = msgspec.json.decode(info.compressed.output)
@@ -410,7 +448,7 @@ def with_compressed(message: dict[str, Any], parts: Sequence[PartInfo]) -> dict[
 
 
 def saved_tokens(parts: Sequence[PartInfo]) -> int:
-    """What compression has saved in a message."""
+    """The total number of tokens that compression saved in these parts."""
     return sum([part.compressed.saved_tokens for part in parts if part.compressed is not None])
 
 
@@ -418,8 +456,11 @@ def saved_tokens(parts: Sequence[PartInfo]) -> int:
 
 
 def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -> list[Piece]:
-    """The pieces of a message for a model, in order. What is only for the screen (`data-*`,
-    `source-*`, `step-start`) is left out. So is blank text, unless `blanks` is true for it."""
+    """Convert a message's parts to the format-neutral pieces from which a request is written.
+
+    Parts that are only for display (`data-*`, `source-*`, `step-start`) are dropped. Blank text is
+    dropped too, unless `blanks` returns True for it.
+    """
     pieces: list[Piece] = []
     after_step = False
     for position, part in enumerate(message["parts"]):
@@ -438,7 +479,8 @@ def to_pieces(message: Message, blanks: Callable[[Piece], bool] | None = None) -
 
 
 def read_part(part: Part, message: Message, position: int) -> list[Piece]:
-    """The piece of the part at a position of a message; two for a call with its result."""
+    """Convert the part at `position` in `message` to a format-neutral piece. A part that holds both
+    a tool call and its result yields two pieces."""
     if part["type"] == "text":
         piece = Piece(TEXT, part, message, position, part["text"])
         if len(part) > 2:
@@ -452,7 +494,7 @@ def read_part(part: Part, message: Message, position: int) -> list[Piece]:
         piece.text = reasoning_text(part)
         piece.signature = _signature(part) or _stored_reasoning_id(part)
     elif part["type"] in SPEECH_TYPES and isinstance(transcript := part.get("transcript"), str):
-        # Every model reads it, and a provider forgets the sound after an hour.
+        # Send the transcript: every model can read it, and providers delete audio after an hour.
         piece.kind, piece.text = TEXT, transcript
     elif media := parse_media(part):
         piece.media = media
@@ -462,12 +504,13 @@ def read_part(part: Part, message: Message, position: int) -> list[Piece]:
 
 
 def text_piece(text: str, message: Message, position: int) -> Piece:
-    """A new text that stands at a position of a message."""
+    """Create a piece of new text, attributed to the part at `position` in `message`."""
     return Piece(TEXT, {"type": "text", "text": text}, message, position, text)
 
 
 def _tool_pieces(part: Part, spec: PartType, message: Message, position: int) -> list[Piece]:
-    """The call of a part, and its result once it has ended."""
+    """The pieces for the tool call and the finished tool result in a part, whichever it
+    contains."""
     kind, call_id = spec.kind, string_or_empty(part.get(_id_field(part, spec)))
     pieces = []
     if kind != RESULT:
@@ -488,13 +531,15 @@ def _tool_pieces(part: Part, spec: PartType, message: Message, position: int) ->
 
 
 def _is_needed_by_provider(piece: Piece) -> bool:
-    """Whether a piece is reasoning that its provider needs back, even without a text."""
+    """Whether a piece is reasoning that must be sent back to its provider even if it has no
+    text."""
     is_named = "id" in piece.part or "reasoning_details" in piece.part
     return piece.kind == REASONING and (piece.signature is not None or is_named)
 
 
 def _stored_reasoning_id(part: Part) -> Signature | None:
-    """What the AI SDK has of reasoning that OpenAI keeps, as it does unless told otherwise."""
+    """The id of reasoning that is stored at OpenAI, as a signature without a value. By default
+    OpenAI stores reasoning, and the AI SDK keeps only this id."""
     by_provider = provider_options(part)
     found = object_or_empty(by_provider.get("openai") or by_provider.get("azure"))
     item_id = string_or_empty(found.get("itemId"))
@@ -533,7 +578,7 @@ def _signature_in(by_provider: dict[str, Any]) -> Signature | None:
         if not isinstance(found, dict):
             continue
         if isinstance(value := found.get("signature"), str):
-            # Pydantic AI has the signatures of all providers in this place.
+            # Pydantic AI stores every provider's signature in this field.
             if string_or_empty(found.get("provider_name")).startswith(("openai", "azure")):
                 return Signature("openai", value, string_or_empty(found.get("id")))
             return Signature("anthropic", value)
@@ -547,12 +592,12 @@ def _signature_in(by_provider: dict[str, Any]) -> Signature | None:
     return None
 
 
-# --- results as a window has them ---------------------------------------------------------------
+# --- tool results in a window -------------------------------------------------------------------
 
 
 def shown_part(part: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The part as a window has it: a result without output gets `NO_OUTPUT`, because providers
-    refuse blank ones. All other parts are returned as they are."""
+    """Return a part as it appears in a window. A blank tool result gets the text `NO_OUTPUT`,
+    because providers reject blank results. Any other part is returned unchanged."""
     if part_kind(part) != RESULT or part["type"] == APPROVAL_RESPONSE:
         return part
     name = output_field(part)
@@ -575,7 +620,7 @@ def _is_blank_text(text: object) -> bool:
 
 
 def output_field(part: Mapping[str, Any]) -> str:
-    """The field of a result that holds its output."""
+    """The name of the field that holds a tool result's output."""
     for name in OUTPUT_FIELDS:
         if name in part:
             return name
@@ -583,41 +628,43 @@ def output_field(part: Mapping[str, Any]) -> str:
 
 
 def stored_output(part: Mapping[str, Any]) -> Any:
-    """What a result has in its `output_field`, without the AI SDK's wrapper."""
+    """The output of a tool result, without the AI SDK's `{type, value}` wrapper."""
     output: Any = part.get(output_field(part))
     return output.get("value", output) if _has_typed_output(part) else output
 
 
 def without_output(part: Mapping[str, Any]) -> Part:
-    """A result with an empty text in each field that may hold its output or its error."""
+    """A copy of a tool result in which every field for output or an error is an empty string."""
     emptied = (*OUTPUT_FIELDS, "errorText")
     return {name: "" if name in emptied else value for name, value in part.items()}
 
 
 def marker_part(call_id: str) -> Part:
-    """The result that stands for a missing one."""
+    """Create the stand-in result for a tool call whose real result never arrived."""
     return {"type": "tool_result", "tool_call_id": call_id, "output": MARKER_TEXT}
 
 
 def call_and_result(call_id: str, name: str, arguments: Any, output: str) -> tuple[Part, Part]:
-    """The parts of a call that no model has made, and of its result."""
+    """Create the parts for a synthetic tool call, which no model made, and for its result."""
     call = {"type": "tool_call", "tool_call_id": call_id, "name": name, "input": arguments}
     return call, {"type": "tool_result", "tool_call_id": call_id, "output": output}
 
 
 def with_placeholder(part: Mapping[str, Any], seq: int) -> Mapping[str, Any]:
-    """A result of message `seq` with `PLACEHOLDER_TEXT` as its output."""
+    """A copy of a tool result whose output is replaced by `PLACEHOLDER_TEXT`. `seq` is the sequence
+    number of its message."""
     text = PLACEHOLDER_TEXT.format(seq)
     output = {"type": "text", "value": text} if _has_typed_output(part) else text
     return {**part, output_field(part): output}
 
 
 def is_placeholder(output: Any) -> bool:
-    """Whether a result's output is the text that the store puts in place of a cleared one."""
+    """Whether a tool output is the placeholder text that replaces a cleared result."""
     return isinstance(output, str) and _PLACEHOLDER.fullmatch(output) is not None
 
 
 def _has_typed_output(part: Mapping[str, Any]) -> bool:
-    """Whether a result wraps its output in `{type, value}`, as the AI SDK's model messages do."""
+    """Whether a tool result wraps its output in `{type, value}`, as the AI SDK's model messages
+    do."""
     is_result = part["type"] == "tool-result" and "state" not in part
     return is_result and type(part.get(output_field(part))) is dict

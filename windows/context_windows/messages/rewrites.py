@@ -1,29 +1,32 @@
-"""Says which messages a model wrote for a beginning of the window that has changed since.
+"""Tracks changes to earlier messages of a window, to find the reasoning that they invalidate.
 
-Claude refuses its own thinking if anything before it differs from the request that it answered.
-Thinking that stands before the first change stays valid, and so does the prompt cache up to there.
+Claude rejects its own thinking blocks if anything before them differs from the request that
+produced them. Thinking that precedes the first change stays valid, and so does the prompt cache up
+to that point.
 """
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
 REWRITES_MAX = 8
-"""Number of rewrites that a window tells apart."""
+"""The maximum number of changes to earlier messages that a window records separately. Further
+changes are merged with the newest record."""
 
 
 class Rewrite(NamedTuple):
-    """A change of a window before its end."""
+    """A change to a window other than an append, such as the eviction of old messages."""
 
     first_seq: int
-    """The first message that stands behind the change."""
+    """The sequence number of the first message after the changed position."""
     last_seq: int
-    """The newest finished message at that time."""
+    """The sequence number of the newest finished message at the time of the change."""
     version: int = 0
-    """The context's version after it."""
+    """The version of the context after the change."""
 
 
 def with_rewrite(rewrites: Sequence[Rewrite], new: Rewrite) -> tuple[Rewrite, ...]:
-    """The rewrites of a window after one more. It includes those that began behind it."""
+    """Add a change to a window's list of changes. The new entry replaces those that start at the
+    same message or later, because it covers them."""
     earlier = [each for each in rewrites if each.first_seq < new.first_seq]
     if len(earlier) >= REWRITES_MAX:
         new = new._replace(first_seq=earlier.pop().first_seq)
@@ -31,8 +34,11 @@ def with_rewrite(rewrites: Sequence[Rewrite], new: Rewrite) -> tuple[Rewrite, ..
 
 
 def is_overtaken(rewrites: Sequence[Rewrite], seq: int | None, window_version: int | None) -> bool:
-    """Whether the window has changed before message `seq` since the model read it, at
-    `window_version` if that is known. A summary has no seq."""
+    """Whether the window has changed before message `seq` since the model wrote that message.
+
+    `window_version` is the version of the window that the model read, if known. `seq` is None for a
+    summary, which every change affects.
+    """
     return any(
         seq is None
         or first_seq <= seq <= last_seq

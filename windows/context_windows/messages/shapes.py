@@ -1,4 +1,4 @@
-"""The shape of messages and parts, and the checks of the JSON in which clients send them."""
+"""The basic types for messages and their parts, and validators for the JSON that clients send."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -7,20 +7,24 @@ from typing import Any
 import msgspec
 
 Part = dict[str, Any]
-"""An object with a string `type`, as the table in docs/api/messages.md lists them."""
+"""One element of a message's content, such as text, a file or a tool call. It is a JSON object with
+a string `type`; docs/api/messages.md lists the types."""
 
 Message = Mapping[str, Any]
-"""An element of a window's or a page's `messages`: `seq` (null for summaries and markers), `role`,
-`parts`, `metadata`, and where they exist `id`, `source`, `covers`."""
+"""A stored message, as it appears in a window or in a page of the history.
+
+It has `seq` (its sequence number; null for summaries and markers), `role`, `parts` and `metadata`,
+and may have `id`, `source` and `covers`.
+"""
 
 ParsedMessage = tuple[str, list[Part]]
-"""A client's message in the store's own terms: its role, and its parts in order, which may be
-none."""
+"""A client's message converted to the store's format: its role, and its parts in order. The list of
+parts may be empty."""
 
 
 class FormatError(ValueError):
-    """A client's message that cannot be understood. The text says what to do; `field` is the path
-    inside the message, empty for the message itself."""
+    """A client's message cannot be parsed. The error text explains what to do. `field` is the path
+    of the invalid value inside the message, or empty for the message as a whole."""
 
     def __init__(self, text: str, field: str = "") -> None:
         super().__init__(text)
@@ -28,18 +32,19 @@ class FormatError(ValueError):
 
 
 def compact(value: Any) -> str:
-    """The compact JSON of a value."""
+    """Encode a value as JSON without whitespace."""
     return msgspec.json.encode(value).decode()
 
 
 def as_text(value: Any) -> str:
-    """A string as it is, and any other value as compact JSON."""
+    """Return a string unchanged, and any other value as compact JSON."""
     return value if isinstance(value, str) else compact(value)
 
 
 def decoded_object(text: str) -> dict[str, Any] | None:
-    """The object that a string of JSON holds, None if it holds none that a body may hold: such a
-    string was not checked with the body that carried it."""
+    """Parse a string as a JSON object. Returns None if it is not one, or if it breaks the limits of
+    `is_plain_json`. JSON inside a string escapes the validation of the request body, so it is
+    checked here."""
     try:
         value = _decode_object(text)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -50,13 +55,16 @@ def decoded_object(text: str) -> dict[str, Any] | None:
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
 DEPTH_MAX = 32
-"""Deepest nesting of a call's arguments that are kept as an object."""
+"""The maximum nesting depth at which a tool call's arguments are still stored as an object."""
 _INTEGER_MIN, _INTEGER_MAX = -(2**63), 2**63 - 1
 
 
 def is_plain_json(value: Any, depth: int) -> bool:
-    """Whether every replica and client can read decoded JSON: it has at most `depth` levels, and
-    integers of 64 bits. The decoder has refused infinite numbers and halves of characters."""
+    """Whether a decoded JSON value is safe for every replica and client to read.
+
+    It must be nested at most `depth` levels deep, and its integers must fit in 64 bits. The decoder
+    has already rejected infinite numbers and lone surrogates.
+    """
     if type(value) is int:
         return _INTEGER_MIN <= value <= _INTEGER_MAX
     if type(value) is dict:
@@ -67,7 +75,8 @@ def is_plain_json(value: Any, depth: int) -> bool:
 
 
 def objects(value: Any, field: str) -> Sequence[dict[str, Any]]:
-    """A list of objects, or a `FormatError` that names the one that is none."""
+    """Return `value` if it is a list of JSON objects. Otherwise raise a `FormatError` that names
+    `field` or the invalid element."""
     if isinstance(value, str) and value.lstrip().startswith("["):
         raise FormatError(f"{field} is JSON text; parse it into a list first.", field)
     if not isinstance(value, list):
@@ -87,46 +96,48 @@ def string_or_empty(value: Any) -> str:
 
 
 def provider_options(part: Mapping[str, Any]) -> dict[str, Any]:
-    """What the AI SDK keeps in a part for its providers, by provider."""
+    """The provider-specific options that the AI SDK stores in a part, by provider name."""
     return object_or_empty(part.get("providerMetadata") or part.get("providerOptions"))
 
 
 def source_format(message: Message) -> str:
-    """The format in which a message came, "" if it has no `source`."""
+    """The name of the format in which the client sent a message; "" if it has no `source`."""
     return str((message.get("source") or {}).get("format", ""))
 
 
 def require_text(value: Any, field: str) -> str:
-    """A string that is not empty, or a `FormatError`."""
+    """Return `value` if it is a non-empty string, otherwise raise `FormatError` for `field`."""
     if not isinstance(value, str) or not value:
         raise FormatError(f"{field} must be a non-empty string.", field)
     return value
 
 
 NO_ID = "no_id"
-"""Stands for the id of a call that came without one, and of its result."""
+"""The id given to a tool call that arrived without one, and to its result."""
 
 
 def call_id_in(holder: dict[str, Any], name: str, field: str) -> str:
-    """The id of a call, or a `FormatError`. Some servers give calls an empty id, or null."""
+    """Return the tool call id in `holder[name]`, or raise `FormatError` for `field`. An empty or
+    null id, which some servers produce, becomes `NO_ID`."""
     return NO_ID if holder.get(name, 0) in ("", None) else require_text(holder.get(name), field)
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
-    """The role and the parts of a message that is in the store's own shape, or a UI message."""
+    """Return the role and the parts of a message in the store's format or the AI SDK's UI
+    format."""
     parts = typed_objects(message.get("parts"), "parts")
     return require_text(message.get("role"), "role"), parts
 
 
 def typed_objects(value: Any, field: str) -> list[Part]:
-    """A list of objects that each have a `type`, or a `FormatError`."""
+    """Return `value` as a list of JSON objects that each have a `type`, or raise `FormatError`."""
     for position, part in enumerate(objects(value, field)):
         require_text(part.get("type"), f"{field}[{position}].type")
     return list(value)
 
 
 SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
-# A whole pair, a lone half (the group), or any other escape.
+# Matches a surrogate pair, a lone surrogate (group 1), or any other escape.
 _ESCAPE = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}"
     rb"|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})|\\.",
@@ -135,7 +146,7 @@ _ESCAPE = re.compile(
 
 
 def without_lone_surrogates(data: bytes) -> bytes:
-    """JSON in which the escapes of lone surrogates are those of U+FFFD."""
+    """Replace each escaped lone surrogate in JSON with the replacement character U+FFFD."""
     if not SURROGATE.search(data):
         return data
     return _ESCAPE.sub(lambda found: b"\\ufffd" if found[1] else found[0], data)

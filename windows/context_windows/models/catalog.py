@@ -23,7 +23,7 @@ Facts = dict[str, Any]
 """The fields of an entry in `families.toml`, or of several entries merged."""
 
 Model = str | ModelProfile
-"""A model's name, or its profile."""
+"""A model, given either by its name or by its `ModelProfile`."""
 
 NO_MODEL = ModelProfile(
     tokenizer="o200k_base",
@@ -33,13 +33,16 @@ NO_MODEL = ModelProfile(
     ),
     is_known=False,
 )
-"""The profile for the empty name. Only the format's rules apply, and media costs as for GPT-4o."""
+"""The profile used when no model is named. Only the request format's rules apply, and media are
+counted as for GPT-4o."""
 
 LONG_CONTEXT_TOKENS = 200_000
-"""A model with a larger context gets its family's `long_context_pages`."""
+"""Models with a context larger than this use their family's `long_context_pages` as their limit on
+PDF pages."""
 
 _GROUPS = ("rules", "caching", "media_limits", "rates")
-"""The tables in an entry that add to those of earlier entries, instead of replacing them."""
+"""The sub-tables of a family entry that are merged with those of earlier entries, instead of
+replacing them."""
 
 _TYPICAL_NAMES = {"anthropic": "claude-3", "google": "gemini-2.5", "openai": "gpt-4o"}
 _NAMES_BY_TOKENIZER = {
@@ -50,7 +53,7 @@ _NAMES_BY_TOKENIZER = {
 
 
 class Tables(NamedTuple):
-    """The contents of the two tables. Callers must not change them."""
+    """The parsed contents of `families.toml` and `listed.toml`. Callers must not modify them."""
 
     families: Sequence[Facts]
     listed: Mapping[str, Mapping[str, Any]]
@@ -61,25 +64,25 @@ def model_profile(name: str) -> ModelProfile:
 
         model_profile("gpt-5.2").context_tokens
 
-    Any text is accepted. For a name that our table lacks, the profile has `is_known=False`, and
-    cautious guesses.
+    Any string is accepted. For a name that is not in our table, the profile has `is_known=False`
+    and contains cautious guesses.
     """
     return _model_profile(name[:NAME_CHARACTERS_MAX]) if name else NO_MODEL
 
 
 def profile_of(model: Model) -> ModelProfile:
-    """The profile for a name, or the given profile itself."""
+    """Look up the profile for a model name. A `ModelProfile` is returned unchanged."""
     return model_profile(model) if isinstance(model, str) else model
 
 
 def typical_profile(provider: str) -> ModelProfile:
-    """The profile that stands for a provider's models if only the provider is known."""
+    """The profile of a typical model of this provider, for when only the provider is known."""
     return model_profile(_TYPICAL_NAMES.get(provider, ""))
 
 
 @lru_cache(maxsize=16)
 def tokenizer_profile(tokenizer: str) -> ModelProfile:
-    """The profile by which tokens are counted if a caller names a tokenizer, but no model."""
+    """The profile to count tokens with when a caller names a tokenizer but no model."""
     if tokenizer not in _NAMES_BY_TOKENIZER:
         return NO_MODEL
     typical = model_profile(_NAMES_BY_TOKENIZER[tokenizer])
@@ -93,7 +96,8 @@ def _model_profile(name: str) -> ModelProfile:
 
 @lru_cache(maxsize=1)
 def read_tables() -> Tables:
-    """Read both tables from the package. This takes about 0.1 s, once."""
+    """Read `families.toml` and `listed.toml` from the package. The first call takes about 0.1 s,
+    and the result is cached."""
     families, listed = (
         tomllib.loads(resources.files(__package__).joinpath(file).read_text("utf-8"))
         for file in ("families.toml", "listed.toml")
@@ -102,7 +106,7 @@ def read_tables() -> Tables:
 
 
 def build_profile(given: str, tables: Tables) -> ModelProfile:
-    """The profile of the model with this name, according to these tables."""
+    """Build the profile of the model named `given` from these tables, without caching."""
     name, listed = read_name(given), tables.listed
     facts = _matching_facts(name.plain, tables.families)
     weights = _matching_facts(name.dated, tables.families).get("weights")
@@ -126,7 +130,8 @@ def build_profile(given: str, tables: Tables) -> ModelProfile:
 
 
 def _matching_facts(name: str, families: Sequence[Facts]) -> Facts:
-    """The entries that match a name, merged into new dictionaries."""
+    """Merge all family entries whose patterns match `name`, later entries overriding earlier ones.
+    The entries themselves are not modified."""
     facts: Facts = {"rules": {}, "rates": {}}
     for entry in families:
         if any(fnmatchcase(name, pattern) for pattern in entry["names"].split()):
@@ -155,7 +160,7 @@ def _add_hosted_size(facts: Facts, name: Name, listed: Mapping[str, Mapping[str,
     facts["price_step_tokens"] = steps.get(name.dated) or steps.get(name.plain, 0)
     if facts["context_tokens"]:
         return
-    # Nothing shows who serves this model, so a chat template may be behind the name.
+    # The host is unknown, so assume that the server may apply a chat template.
     rules = facts["rules"]
     has_own_rules = rules.get("chat_template") or rules.get("openai_features") is False
     if not has_own_rules:
@@ -165,10 +170,11 @@ def _add_hosted_size(facts: Facts, name: Name, listed: Mapping[str, Mapping[str,
 
 
 def _smallest_similar(name: Name, facts: Facts, sizes: Mapping[str, list[int]]) -> tuple[int, int]:
-    """The context and answer size for an unlisted name, or (0, 0) if nothing is similar.
+    """Guess the context size and the answer size of an unlisted model; (0, 0) if nothing is
+    similar.
 
-    It is the smallest among the family's own size and the listed names that share the most leading
-    words with this one. They must share at least two words.
+    The guess is the smallest among the family's default size and the sizes of the listed models
+    whose names share the most leading words with this name. At least two words must match.
     """
     similar: list[list[int]] = []
     beginning = name.dated
@@ -182,7 +188,8 @@ def _smallest_similar(name: Name, facts: Facts, sizes: Mapping[str, list[int]]) 
 
 
 def _add_template_costs(facts: Facts) -> None:
-    """A hosted model only has the template's markup of tools, as its provider bills no more."""
+    """Add the token costs of the model's chat template to `facts`. A hosted model gets only the
+    markup around tool calls and results, because its provider bills nothing else."""
     costs = dict(facts["template"])
     markup = {key: costs.pop(key) for key in ("call", "argument", "result") if key in costs}
     template = costs if facts.get("is_open") else {}

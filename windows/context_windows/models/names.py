@@ -1,7 +1,9 @@
-"""The many names of one model: those of gateways, clouds, Ollama, Hugging Face and files.
+"""Normalizes the names that gateways, clouds, Ollama, Hugging Face and files give to a model.
 
-read_name("us.meta.llama3-1-8b-instruct-v1:0").plain        # "llama-3.1-8b-instruct"
-read_name("/models/Meta-Llama-3.1-8B-Instruct.gguf").plain  # the same
+For example, both of these return "llama-3.1-8b-instruct":
+
+    read_name("us.meta.llama3-1-8b-instruct-v1:0").plain
+    read_name("/models/Meta-Llama-3.1-8B-Instruct.gguf").plain
 """
 
 import re
@@ -9,24 +11,28 @@ from functools import lru_cache
 from typing import NamedTuple
 
 NAME_CHARACTERS_MAX = 200
-"""Names come from clients, and are kept in caches."""
+"""Model names are truncated to this length, because they come from clients and are kept in
+caches."""
 
 
 class Name(NamedTuple):
-    """What a model's name says."""
+    """A parsed model name: its normalized forms, and what it reveals about how the model is
+    served."""
 
     plain: str
-    """As its maker writes it, without host, region, date and quantization."""
+    """The name as the model's maker writes it, without host, region, date or quantization."""
     dated: str
-    """The same with its date or `-latest`, on which the size can depend."""
+    """The normalized name including its date or `-latest` suffix, which can affect the context
+    size."""
     is_weights: bool
-    """Whether it names open weights: as a file, a folder, a repository or a tag."""
+    """Whether the name refers to open weights: a file, a folder, a repository or an Ollama tag."""
     is_ollama: bool
-    """Whether it has a tag or the prefix of Ollama."""
+    """Whether the name has an Ollama tag, such as `:8b`, or an Ollama prefix."""
 
 
 def read_name(name: str) -> Name:
-    """Any text is a name. One that cannot be read stays as it is, in lower case."""
+    """Parse and normalize a model name. Any string is accepted; an unrecognised name is only
+    converted to lower case."""
     return _read_name(name[:NAME_CHARACTERS_MAX])
 
 
@@ -51,7 +57,8 @@ _MAKER = re.compile(
 _NO_NAME = re.compile(
     r"|snapshots|main|(?:ggml-|pytorch_)?model\b.*|checkpoint-\d+|[0-9a-f]{40}|(?:ud-)?i?q\d.*"
 )
-"""Files and folders inside the folder that has a model's name."""
+"""Matches path components that do not name a model, such as `snapshots` or `model.safetensors`. The
+name is then taken from a parent folder."""
 
 
 _FILE = re.compile(r"(?:-\d{5}-of-\d{5})?\.(?:gguf|safetensors|bin|llamafile)$")

@@ -1,5 +1,7 @@
-"""Counts what messages, instructions and tools cost: whole, and in each form that a compaction may
-leave of them."""
+"""Counts the tokens of messages, instructions and tools.
+
+A message is counted both complete and in every shortened form that compaction may give it.
+"""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -48,22 +50,25 @@ from context_windows.window.preambles import Preamble, Sizes
 NO_COSTS: Mapping[str, int] = MappingProxyType({})
 
 SPLIT_WORDS_TOKENS = 12
-"""A cut may split a word at each of its ends, and the halves take more tokens than the word."""
+"""A safety margin for truncated text. Truncation may split a word at each end of the removed
+section, and the fragments can take more tokens than the whole word."""
 
 
 def defers(tools: bytes) -> bool:
-    """Whether the cost of a message may depend on this setting."""
+    """Whether these tool definitions (as JSON) may include tools with `defer_loading`, whose tokens
+    are charged to the message that loads them."""
     return b'"defer_loading"' in tools
 
 
 def deferred_costs(tools: bytes, tokenizer: str) -> Mapping[str, int]:
-    """What each deferred tool costs when a message loads it, by name."""
+    """Map the name of each tool with `defer_loading` to the tokens that it adds when a message
+    loads it."""
     found = deferred_definitions(msgspec.json.decode(tools))
     return {each["name"]: tokens.count_loaded_tool(tokenizer, each) for each in found}
 
 
 def preamble_sizes(preamble: Preamble, tokenizer: str) -> Sizes:
-    """What the instructions and the tools cost."""
+    """Count the tokens of a request's instructions and tool definitions."""
     instructions = msgspec.json.decode(preamble.instructions or b'""')
     texts = [instructions] if isinstance(instructions, str) else [b["text"] for b in instructions]
     text_tokens = sum(tokens.count_text(tokenizer, text) for text in texts)
@@ -83,9 +88,12 @@ def prepare_all(
     strategy: Strategy = DEFAULT_STRATEGY,
     deferred: Mapping[str, int] = NO_COSTS,
 ) -> tuple[PreparedMessage, ...]:
-    """The messages with their costs for a model. `has_key`: whether each needs a digest.
-    `strategy` may ask for compressed results, and for the costs in a list. `deferred` is the result
-    of `deferred_costs`."""
+    """Count the tokens of each message for `model`, and return the messages ready to be appended.
+
+    `has_key` says whether the request has an idempotency key, in which case every message needs a
+    digest. `strategy` decides whether tool results are compressed, and whether identifiers and
+    sentences are counted too. `deferred` is the result of `deferred_costs`.
+    """
     return tuple(
         [_prepare(message, tokenizer, has_key, model, strategy, deferred) for message in messages]
     )
@@ -99,7 +107,8 @@ def _prepare(
     strategy: Strategy,
     deferred: Mapping[str, int],
 ) -> PreparedMessage:
-    """A client's `token_count` wins over the server's count and is spread over the parts."""
+    """Count and prepare one message. If the client gave a `token_count`, it overrides our count and
+    is distributed over the parts."""
     if message.usage is not None and not message.usage.model:
         message = _with_usage_model(message, message.usage, model)
     parts = message.parts
@@ -183,7 +192,8 @@ def _with_list_costs(
 def _compress(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model, compression: Compression
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
-    """The parts as a window has them, and `PartInfo.compressed` of each."""
+    """Compress the tool results among `parts`. Returns the new parts, and the `PartInfo.compressed`
+    of each."""
     shown, compressed_outputs = list(parts), list[Compressed | None]([None] * len(parts))
     for position, part in enumerate(parts):
         new = compressed(part, compression, partial(tokens.count_text, tokenizer))
@@ -202,7 +212,11 @@ def count_bare(
     fixed_tokens: Mapping[int, int],
     model: Model,
 ) -> tuple[int, ...]:
-    """`PartInfo.bare_tokens` of each part; nothing if none has media."""
+    """Count each part with its media or `<think>` reasoning removed, for `PartInfo.bare_tokens`.
+
+    The tuple is empty if no part has any. `fixed_tokens` gives, by part index, the extra tokens
+    that remain when a part is shortened.
+    """
     costs = [0] * len(parts)
     for position, part in enumerate(parts):
         if (bare := without_media(part)) is not part:
@@ -220,8 +234,13 @@ def count_cuts(
     fixed_tokens: Mapping[int, int],
     model: Model,
 ) -> tuple[tuple[int, ...], ...]:
-    """For each part, the costs of its cuts; nothing if all parts are short. Where a client has
-    given `costs` other than those `counted`, the cuts follow in proportion."""
+    """Count every truncated form of each part, for `PartInfo.cut_tokens`.
+
+    The tuple is empty if all parts are too short to truncate. `counted` are our counts of the
+    complete parts. Where a client's own `costs` differ from them, the results are scaled in
+    proportion. `fixed_tokens` gives, by part index, the extra tokens that truncation does not
+    remove.
+    """
     if max(costs, default=0) <= WHOLE_TOKENS_MAX:
         return ()
     costs_by_part = []
@@ -237,8 +256,12 @@ def count_cuts(
 def _light_cut_sizes(
     tokenizer: str, part: Mapping[str, Any], part_tokens: int, model: Model
 ) -> list[int]:
-    """Upper bounds for the tokens of `light_cuts`, from the `whole` part's. Counting what they
-    remove takes a seventh of the time of counting what they keep."""
+    """Return upper bounds for the tokens of a part after each gentle truncation step
+    (`light_cuts`).
+
+    The removed text is counted and subtracted from `part_tokens`, which takes a seventh of the time
+    of counting the text that is kept.
+    """
     count = partial(tokens.count_text, tokenizer)
     (markup,) = tokens.count_parts(tokenizer, [{"type": "text", "text": ""}], model)
     upper_bound = part_tokens + markup + SPLIT_WORDS_TOKENS
@@ -246,14 +269,14 @@ def _light_cut_sizes(
 
 
 def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: Model) -> list[int]:
-    """The tokens of each of `all_cuts`, with the markup of a message, which any part may have to
-    carry."""
+    """Count each truncated form in `all_cuts`. Every count includes the per-message markup, because
+    any part may end up as the first of its message."""
     sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
     texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else ()
     counts = [*map(partial(tokens.count_text, tokenizer), texts)]
     if not counts:
         return list(sizes)
-    # The cuts differ only in their text, so the rest of the part is made and counted once.
+    # The truncated forms differ only in their text, so the rest of the part is counted once.
     rest = next(sizes) - counts[0]
     return [rest + count for count in counts]
 
@@ -261,8 +284,11 @@ def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: Model) -> list[in
 def add_sent_beside(
     counts: list[int], message: Mapping[str, Any], tokenizer: str, model: Model
 ) -> dict[int, int]:
-    """Add the cost of what goes back to a model because it came with the message. Returns the share
-    that stays when a part is cut, by position."""
+    """Add to `counts` the tokens that are sent with a message but are not in its parts, such as
+    unknown fields and extra whitespace in tool arguments.
+
+    Returns, by part index, how many of these tokens remain when the part is truncated.
+    """
     fixed_tokens: dict[int, int] = {}
     for position, sent, replaced in formats.sent_beside(message):
         if isinstance(sent, str):
@@ -280,7 +306,8 @@ def add_loaded_tools(
     parts: Sequence[Mapping[str, Any]],
     deferred: Mapping[str, int],
 ) -> None:
-    """Add the cost of the deferred tools that each part loads. It stays when the part is cut."""
+    """Add the tokens of the `defer_loading` tools that each part loads to `counts`. They are also
+    added to `fixed_tokens`, because truncating the part does not remove them."""
     for position, part in enumerate(parts):
         cost = sum(deferred.get(name, 0) for name in referenced_tools(part))
         counts[position] += cost

@@ -1,11 +1,13 @@
-"""The types of the members of a message, with their limits and their descriptions for schemas."""
+"""The types of a message's fields, with their limits and their descriptions for the OpenAPI
+schema."""
 
 from typing import Annotated, Any
 
 from msgspec import Meta
 
 SEQ_MAX = 2**53 - 1
-"""Largest integer that every JSON parser preserves. No seq or version gets close to it."""
+"""The upper limit for sequence numbers and versions: the largest integer that every JSON parser
+preserves. Real values never come close to it."""
 
 
 Tokens = Annotated[int, Meta(ge=0, le=10_000_000)]
@@ -18,8 +20,8 @@ MetadataObject = Annotated[JsonObject, Meta(description="Any JSON object, at mos
 
 
 PART = {"$ref": "#/components/schemas/Part"}
-"""The schema of a part in the OpenAPI document. Parts are decoded as plain objects, to keep all
-their fields."""
+"""A reference to the schema of a message part in the OpenAPI document. It is added by hand because
+parts are decoded as plain objects, to keep all their fields."""
 
 
 Parts = Annotated[

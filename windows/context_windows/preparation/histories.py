@@ -1,4 +1,4 @@
-"""Gives prepared messages the numbers and the JSON that they would have in a store."""
+"""Gives prepared messages the sequence numbers and the JSON that they would have in a store."""
 
 from collections.abc import Callable, Sequence
 from typing import overload
@@ -7,12 +7,16 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import SYSTEM_ROLES, Info, Item, live_item, timestamp
 
 NO_TIME = timestamp(0)
-"""The `inserted_at` of a message that does not say when it was written."""
+"""The placeholder `inserted_at` for a message that has no timestamp."""
 
 
 class History(Sequence[Item]):
-    """Messages as they would join a window. `prepared` gives the message at a position, and is
-    asked only for those that are read. `seqs` are their numbers, ascending."""
+    """A lazy sequence of a conversation's messages, in the form in which they are added to a
+    window.
+
+    `prepared` returns the message at an index, and is called only for messages that are accessed.
+    `seqs` are the messages' sequence numbers, in ascending order.
+    """
 
     def __init__(self, prepared: Callable[[int], PreparedMessage], seqs: Sequence[int]) -> None:
         self._prepared, self._seqs = prepared, seqs
@@ -38,16 +42,18 @@ class History(Sequence[Item]):
 
     def _item(self, position: int) -> Item:
         message, seq = self._prepared(position), self._seqs[position]
-        # The same members as in a store, since the size of a message decides what is searched.
+        # Use the same fields as a store, because a message's size decides how much of it is
+        # searched for identifiers and notes.
         usage = b',"usage":%b' % message.usage.as_json() if message.usage else b""
         time = timestamp(message.at_ms).encode()
         body = b'{"seq":%d,%b%b,"inserted_at":"%b"}' % (seq, message.fields, usage, time)
         is_prompt = position < self._prompt_count and message.role in SYSTEM_ROLES
-        parts = () if message.hidden else message.parts  # No window takes it without parts.
+        parts = () if message.hidden else message.parts  # Windows skip messages without parts.
         info = Info(message.role, message.tokens, parts, seq, is_prompt)
         return live_item(seq, body, info, message.pinned)
 
 
 def _may_be_prompt(message: PreparedMessage) -> bool:
-    """Whether the system prompt at the beginning of a history goes on behind this message."""
+    """Whether this message can belong to the system prompt at the start of a history: it is a
+    system message, or nothing of it is sent to a model."""
     return message.role in SYSTEM_ROLES or all(part.is_unseen() for part in message.parts)

@@ -1,4 +1,4 @@
-"""Turns the errors of msgspec into sentences that name the invalid field."""
+"""Converts msgspec's validation errors into readable messages that name the invalid field."""
 
 import re
 from typing import TypeVar
@@ -25,13 +25,14 @@ PATH_CHARACTERS_MAX = 200
 
 
 def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: str) -> T:
-    """Decode a member that `decode` left as it was. `field` is its path in the body."""
+    """Decode a field that was kept as raw JSON when the request body was parsed. `field` is its
+    path in the body, for errors. Raises `InvalidInputError`."""
     try:
         return decoder.decode(data)
     except msgspec.ValidationError as error:
         raise invalid_value(str(error), field) from None
     except (msgspec.DecodeError, UnicodeDecodeError):
-        # `decode` has checked all but the encoding of strings.
+        # The first parse of the body checked everything except the encoding of strings.
         raise not_utf8() from None
 
 

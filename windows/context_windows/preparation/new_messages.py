@@ -1,6 +1,6 @@
-"""Reads and validates a caller's message, in the store's own shape or in that of any SDK.
+"""Parses and validates a caller's message, in the store's format or the format of any SDK.
 
-Errors name the invalid member by its path, such as `messages[3].content`.
+Errors name the invalid field by its path, such as `messages[3].content`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -36,42 +36,55 @@ from context_windows.preparation.fields import (
 from context_windows.preparation.invalid_values import decode_inside, invalid_value
 
 Part = Mapping[str, Any]
-"""A JSON object with a string `type`, kept exactly as received."""
+"""One element of a message's content: a JSON object with a string `type`, kept exactly as
+received."""
 
 
 class NewMessage(msgspec.Struct, frozen=True, gc=False):
-    """A message to append."""
+    """A validated message that is about to be appended. Its tokens have not been counted yet."""
 
     role: str
-    """1–32 characters of `[a-z_]`."""
+    """The author's role, such as `user`: 1 to 32 characters from `[a-z_]`."""
     parts: Sequence[Part]
-    """`parts.check_part` has accepted each. Only a tombstone has none."""
+    """The message's content. Each part has passed `check_part`. Empty only for a tombstone, the
+    record of an erased message."""
     metadata: Mapping[str, Any] = {}
     token_count: int | None = None
-    """The client's count for the whole message, [0, 10_000_000]. Overrides the server's count."""
+    """The client's token count for the whole message, in [0, 10_000_000]. It overrides our
+    count."""
     id: str | None = None
-    """The client's name for the message. Makes a retry safe without a time limit (H4)."""
+    """The client's id for the message. With an id, a retried append never creates a duplicate,
+    however late it comes (H4)."""
     pinned: bool = False
-    """Keeps the message's unit in the window (W3)."""
+    """Whether the message is never evicted from the window (W3). Messages that must stay with it,
+    such as the results of its tool calls, are kept too."""
     source: Mapping[str, Any] | None = None
-    """How the client's SDK wrote the message, if not as parts; see `formats.Incoming`."""
+    """The details needed to restore the message as the client's SDK wrote it; None if the parts are
+    enough. See `formats.Incoming`."""
     window_version: int | None = None
-    """The version of the window that the model answered with this message."""
+    """The version of the window that the model had read when it wrote this message."""
     open: bool = False
-    """Whether a message with the same id may replace this one while it is the newest."""
+    """Whether the message is unfinished. While it is the newest message, an append with the same id
+    replaces it."""
     usage: TokenUsage | None = None
-    """What the provider counted for the response that had this message."""
+    """The token usage that the provider reported for the response containing this message."""
     billed_tokens: int = 0
-    """The input tokens of `usage`, if they may be those of one window; else 0."""
+    """The input tokens that the provider billed, for calibrating our counts. It is 0 if they may
+    not be the size of one window, for example because `usage` adds up several requests."""
     at_ms: int = 0
-    """When it was written, if the client says so; in Unix milliseconds."""
+    """The time at which the client says the message was written, in Unix milliseconds; 0 if not
+    given."""
     seq: int | None = None
+    """The original sequence number, if the message is a copy of one read from a store; see
+    `service.appends`."""
     parent: int | None = None
-    """Both as a read has returned them, if the message is a copy; see `service.appends`."""
+    """The original sequence number of the message that this one follows, if it is a copy of one
+    read from a store; see `service.appends`."""
     file_key: str = ""
-    """The key of the stubs in the message, if it has files; see `file_stubs`."""
+    """The random key that authenticates the message's file stubs; empty if it has no stored files.
+    See `file_stubs`."""
     hidden: bool = False
-    """Whether it is only for the history, not for the model."""
+    """Whether the message is kept only in the history, and not sent to the model."""
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -82,35 +95,38 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     parts: Parts
     metadata: MetadataObject | None = None
     token_count: Tokens | None = None
-    """Size of the message in tokens; replaces the server's count."""
+    """The size of the message in tokens. It overrides the server's count."""
     id: MessageId | None = None
     pinned: bool | None = None
     source: JsonObject | None = None
-    """How an SDK wrote the message, as reads return it."""
+    """How an SDK originally wrote the message. Pass it back as a read returned it."""
     window_version: int | None = None
-    """Ignored; the request's own `window_version` applies."""
+    """Ignored in a message; the `window_version` of the append request applies instead."""
     shortened: bool | None = None
-    """Ignored; the server sets it."""
+    """Ignored in an append. The server sets this field on truncated messages in a window."""
     overtaken: int | None = None
-    """Ignored; the server sets it."""
+    """Ignored in an append. The server sets this field to the number of leading parts that the
+    model wrote for a window that has since changed."""
     erased: bool | None = None
-    """For the tombstone in an export."""
+    """Whether this is a tombstone, the empty record that an export has in place of an erased
+    message."""
     open: bool | None = None
-    """The message is not finished: until the next message follows, an append with the same `id`
-    replaces it."""
+    """Whether the message is unfinished. Until the next message is appended, an append with the
+    same `id` replaces it."""
     usage: JsonObject | None = None
-    """What the provider counted, as any SDK has it; with its `model`."""
+    """The token usage that the provider reported, in the format of any SDK, with the `model`."""
     seq: Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX)] | None = None
-    """Ignored; the server assigns it."""
+    """The sequence number that a read returned. In an append, the server assigns a new one."""
     parent: Parent | None = None
     revision: int | None = None
-    """Ignored; the server counts it."""
+    """Ignored in an append. The server counts a message's revisions itself."""
     inserted_at: datetime | None = None
-    """When the message was written. By default, and at the latest, it is the time of the append."""
+    """The time at which the message was written. The time of the append is both the default and the
+    upper limit."""
     covers: list[int] | None = None
-    """Ignored; the request's own `covers` applies."""
+    """Ignored in a message; the `covers` of the request applies instead."""
     hidden: bool | None = None
-    """The message is only for the history: no model gets it."""
+    """Whether the message is kept only in the history, and not sent to any model."""
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
@@ -120,14 +136,15 @@ ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
 
 
 class TextMessage(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The message that most apps send. It means the same in all formats."""
+    """A message with only a role and text, which is what most applications send. It means the same
+    in every format."""
 
     role: Literal["user", "assistant", "system"]
     content: str
 
 
 class _Options(msgspec.Struct, frozen=True):
-    """The members that every message may have, whatever its format."""
+    """The fields that Context Store accepts on a message of any format."""
 
     token_count: Tokens | None = None
     pinned: bool | None = None
@@ -152,7 +169,8 @@ _SPEAKERS = frozenset({"user", "assistant", "system"})
 
 
 def check_format(format: str, field: str = "format") -> None:
-    """Raise `InvalidInputError`, with the list of all formats, if there is no such format."""
+    """Raise `InvalidInputError` if `format` is not a known message format. The error lists the
+    valid ones."""
     if format not in formats.FORMATS:
         raise InvalidInputError(
             f"{field} must be one of {', '.join(formats.FORMATS)}.",
@@ -162,15 +180,16 @@ def check_format(format: str, field: str = "format") -> None:
 
 
 def read_message(data: bytes, field: str) -> NewMessage:
-    """The message in this JSON, whose shape tells its format. `field` is its path for errors.
-    Raises `InvalidInputError`."""
+    """Parse and validate a JSON message, detecting its format. `field` is the message's path, for
+    errors. Raises `InvalidInputError`."""
     if text := text_message(raw := msgspec.Raw(data)):
         return NewMessage(text.role, [{"type": "text", "text": text.content}])
     return checked_message(parse_message(raw, None, field), field)
 
 
 def checked_message(body: MessageBody, field: str) -> NewMessage:
-    """Validate the result of `parse_message`, apart from its size. Raises `InvalidInputError`."""
+    """Validate the result of `parse_message`, and convert it to a `NewMessage`. The message's size
+    is not checked. Raises `InvalidInputError`."""
     role = body.role
     if role not in ROLES:
         _check_custom_role(role, field)
@@ -180,7 +199,7 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
     elif not parts:
         raise InvalidInputError(f"{field}.parts needs at least one part.", field=f"{field}.parts")
     for index, part in enumerate(parts):
-        # Fast path: most parts are plain text. They need no field name for errors.
+        # Fast path: most parts are plain text. Skip building an error path for them.
         if part.get("type") != "text" or type(part.get("text")) is not str:
             try:
                 check_part(part, f"{field}.parts[{index}]")
@@ -233,19 +252,22 @@ def _billed_tokens(body: MessageBody, usage: TokenUsage) -> int:
 
 
 def text_message(data: msgspec.Raw) -> TextMessage | None:
-    """The message, if it is a role and a text. This takes a third of the time of
-    `parse_message`."""
+    """Decode a message that has only a role and text; None for any other message. This fast path
+    takes a third of the time of `parse_message`."""
     if b'"content"' in bytes(data):
         try:
             return _TEXT.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            pass  # It has more than that, or it is wrong.
+            pass  # The message has other fields, or is invalid.
     return None
 
 
 def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageBody:
-    """The message in the store's own shape. Without a format, the shape tells it. `field` is the
-    path of the message in the request; errors (`InvalidInputError`) start with it."""
+    """Parse a JSON message and convert it to the store's format.
+
+    If `format` is None, it is detected from the message's shape. `field` is the path of the message
+    in the request, and is the prefix of the path in any `InvalidInputError`.
+    """
     body: MessageBody | None = None
     problem = ""
     if format is None or format == formats.PARTS:
@@ -296,8 +318,8 @@ def _has_types(parts: list[dict[str, Any]]) -> bool:
 
 
 def _is_plain_text(given: dict[str, Any]) -> bool:
-    """Whether a message is a role and a text, maybe with an id and metadata. The stored message
-    says all of it, in every format."""
+    """Whether a message has only a role, text, and optionally an id and metadata. Such a message is
+    the same in every format, so it is stored without a `source`."""
     content = given.get("content")
     if not isinstance(content, str) or not _PLAIN.issuperset(given):
         return False
@@ -310,12 +332,12 @@ def _is_plain_text(given: dict[str, Any]) -> bool:
 
 def _detect_format(given: dict[str, Any]) -> str:
     format = formats.recognise(given)
-    # The AI SDK gives messages an empty id if the app makes none.
+    # The AI SDK gives messages an empty id if the app does not generate ids.
     return "ai-sdk" if format == formats.PARTS and given.get("id") == "" else format
 
 
 def _take_options(given: dict[str, Any], field: str) -> _Options:
-    """Take the store's own members out of a message."""
+    """Remove Context Store's own fields, such as `pinned`, from `given` and return them."""
     found = {name: given.pop(name) for name in _Options.__struct_fields__ if name in given}
     try:
         return msgspec.convert(found, _Options)
@@ -324,7 +346,8 @@ def _take_options(given: dict[str, Any], field: str) -> _Options:
 
 
 def _with_checked_source(body: MessageBody) -> MessageBody:
-    """Keep the source of a message that was read from a store, if it still fits its parts."""
+    """Drop the `source` of a message that was read from a store and sent back, unless it still
+    matches the message's parts."""
     message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
     if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
         return body
@@ -339,8 +362,11 @@ def _error(error: FormatError, field: str) -> InvalidInputError:
 
 
 def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
-    """The usage of an SDK's message. It is taken out of the message, unless the SDK itself has it
-    there: Anthropic's and LangChain's do. Raises `InvalidInputError`."""
+    """Return the token usage in an SDK's message, or None.
+
+    The `usage` field is removed from `message`, unless usage belongs to the SDK's own message
+    format, as with Anthropic and LangChain. Raises `InvalidInputError`.
+    """
     fields = message_fields(message)
     if isinstance(usage := fields.get("usage_metadata"), dict):
         response = object_or_empty(fields.get("response_metadata"))
@@ -356,8 +382,12 @@ def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
 def parse_usage(
     usage: Mapping[str, Any], metadata: Mapping[str, Any], field: str
 ) -> TokenUsage | None:
-    """The usage of a message; None if it has no count that is known. An answer is not refused for
-    that: its provider may count in a way of its own. Raises `InvalidInputError`."""
+    """Convert a provider's usage object to a `TokenUsage`. Raises `InvalidInputError` for an
+    implausibly large count.
+
+    Returns None if it has no count that we recognise. That is not an error, because a provider may
+    report usage in its own way.
+    """
     counts = read_usage(usage)
     if not any(counts):
         return None

@@ -1,6 +1,7 @@
-"""Prepared messages: messages as the log has them, before they get their seq and time.
+"""Defines prepared messages: counted and encoded, but still without a sequence number or timestamp.
 
-The proposer makes them, so that applying a command needs no tokenizer and parses no message.
+This is the form that is written to the Raft log. The node that proposes an append does the
+preparation, so replicas can apply it without a tokenizer and without parsing the message.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,33 +29,38 @@ _part_type = attrgetter("type")
 
 
 class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A message ready to be appended."""
+    """A message that has been validated, counted and encoded, and is ready to be appended."""
 
     role: str
     fields: bytes
-    """Its JSON members without braces, except `seq` and `inserted_at`."""
+    """The message's JSON fields without the enclosing braces. `seq` and `inserted_at` are added
+    when it is appended."""
     tokens: int
     parts: tuple[PartInfo, ...]
     digest: bytes
-    """16 bytes that differ for different messages with the same id; independent of the server's
-    token counts. May be empty: see `prepare_message`."""
+    """A 16-byte hash of the message, to tell a retry from a different message with the same id. It
+    does not depend on the server's token counts. Empty if no digest was needed; see
+    `prepare_message`."""
     id: str | None = None
     pinned: bool = False
     window_version: int | None = None
-    """The version of the window that a model answered with this message."""
+    """The version of the window that the model had read when it wrote this message."""
     open: bool = False
-    """Whether a message with the same id may replace this one while it is the newest. A message
-    with an unfinished UI part is open without it."""
+    """Whether an append with the same id may replace this message while it is the newest. A message
+    with an unfinished AI SDK tool part can be replaced even without this flag; see `stays_open`."""
     files: tuple[FileRef, ...] = ()
-    """The files that `fields` refers to, each once."""
+    """The stored files that the message refers to, without duplicates."""
     usage: TokenUsage | None = None
-    """It is not in `fields`, because a revision without it keeps the one before."""
+    """The token usage that the provider reported. It is kept out of `fields`, so that a revision
+    without usage can keep the previous revision's."""
     at_ms: int = 0
-    """As in `NewMessage`. It is not in the digest: a retry may give a later time."""
+    """The client's timestamp for the message in Unix milliseconds; 0 if not given. It is not part
+    of the digest, because a retry may carry a later time."""
     hidden: bool = False
 
     def stays_open(self) -> bool:
-        """Whether the message is open as the newest."""
+        """Whether an append with the same id may replace this message while it is the newest: it is
+        marked `open`, or it has a tool part that is still waiting for its result."""
         if self.id is None:
             return False
         if self.open:
@@ -74,15 +80,19 @@ def prepare_message(
     bare_tokens: Sequence[int] = (),
     compressed: Sequence[Compressed | None] = (),
 ) -> PreparedMessage:
-    """Make a message ready for the log.
+    """Encode a message and combine it with its token counts, ready to be appended.
 
-    `part_tokens` are the costs of its parts: the server's counts, or the client's `token_count`
-    spread over them. `output_tokens` gives, by position, the cost of the output alone for parts
-    that are call and result in one. A message without an id needs no digest if its request has no
-    key. `cut_tokens` are the costs of the cuts of each part, if any has some, and `bare_tokens`
-    those without media. If a part is `compressed`, all its costs are those of that form.
+    A message that adds or removes tools is pinned, because the change must outlive its turn.
 
-    A message that changes the tools is pinned, because the change must outlive its turn.
+    Args:
+        part_tokens: The tokens of each part: our counts, or shares of the client's `token_count`.
+        output_tokens: By part index, the tokens of the output alone, for parts that hold both a
+            tool call and its result.
+        needs_digest: May be False if the message has no id and the request no idempotency key.
+        cut_tokens: The tokens of each part's truncated forms; empty if no part has any.
+        bare_tokens: The tokens of each part without its media; empty if no part has any.
+        compressed: The compressed output of each part, or None. All counts of a compressed part
+            must refer to its compressed form.
     """
     parts = message.parts
     if len(parts) == 1:

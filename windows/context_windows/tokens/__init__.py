@@ -1,10 +1,11 @@
-"""Counts tokens offline: text with tiktoken and the vocabularies in this package, media by
-the rates of the model.
+"""Counts tokens offline: text with tiktoken and the bundled vocabularies, and media by each model's
+rates.
 
     costs = count_parts("o200k_base", [{"type": "text", "text": "Hello, world"}])  # [3]
 
-The first count with a vocabulary loads it, which takes up to a second and 70 MiB. `is_loaded` tells
-whether that is done. A process that has smaller or faster counters passes them to `use_counters`.
+A vocabulary is loaded on first use, which takes up to a second and 70 MiB. `is_loaded` reports
+whether that has happened. A process with smaller or faster counters can install them with
+`use_counters`.
 """
 
 from context_windows.tokens.counting import (

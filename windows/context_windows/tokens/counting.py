@@ -1,16 +1,18 @@
-"""Counts the tokens of texts and message parts, with tokenizers that are built from the ranks in
-this package without network access.
+"""Counts the tokens of text and of message parts, without network access.
 
-Text and reasoning cost their text, media the rate of the model, and the parts that the AI SDK has
-only for the screen nothing. A result costs the text and the media that the writers make of it.
-Calls and results add the model's markup. All other parts cost their compact JSON; binary data
-inside them is no text (see `messages.binary`). The overhead per message is not included.
+Text and reasoning are counted as text, and media by the model's rates. Parts that the AI SDK only
+displays cost nothing. A tool result costs the text and media that are actually sent, and tool calls
+and results add the model's markup. Any other part is counted as compact JSON, with its binary data
+counted separately (see `messages.binary`). The fixed overhead per message is not included.
 
-Invariants: counts depend only on the arguments, unless a file is too slow to read; text is never
-read as a special token, so `<|endoftext|>` from a user is ordinary text; no text, however hostile,
-takes more than about 0.4 s per 2²⁰ characters or makes the tokenizer fail.
+Invariants:
 
-A count loads its vocabulary if necessary (`tokenizers`).
+- A count depends only on the arguments, unless a file is too slow to read.
+- Text is never read as a special token, so `<|endoftext|>` from a user is ordinary text.
+- No text, however hostile, makes the tokenizer fail or takes more than about 0.4 s per 2²⁰
+  characters.
+
+Counting loads the vocabulary if necessary (see `tokenizers`).
 """
 
 import re
@@ -51,43 +53,49 @@ from context_windows.tokens.tokenizers import short_counter, token_counter
 from context_windows.tokens.vocabularies import ESTIMATES
 
 SLICE_CHARS_MAX: Final = 8192
-"""Maximum length of a text that is counted in one piece. Longer text is counted in slices.
+"""The maximum number of characters passed to the tokenizer at once. Longer text is counted in
+slices.
 
-tiktoken takes more than linear time if it finds no end of a word (1 MiB of one letter: 0.5 s; of
-random letters: 0.9 s), and a million blanks in a row overflow the stack of its pattern, which
-panics. In slices the same texts take 0.2 s, 0.25 s and 0.3 s, and the worst text found (ideographic
-blanks) 0.4 s.
+tiktoken takes more than linear time on text without word boundaries (0.5 s for 1 MiB of one letter,
+0.9 s for random letters), and a million consecutive spaces overflow its regex stack, which panics.
+In slices, these texts take 0.2 s, 0.25 s and 0.3 s, and the worst text found (ideographic spaces)
+takes 0.4 s.
 
-Slices end where a token always ends, so the count is exact. If the second half of a slice has no
-such position, the slice is cut at its full length, which may add or save a token.
+Slices end at a guaranteed token boundary, so the count is exact. If the second half of a slice has
+no such boundary, the slice ends at its full length, and the count may be off by one token.
 """
 
 THREAD_CHARS_MIN: Final = 32 * 1024
-"""Text with more characters than this belongs in a worker thread, because counting it would block
-other clients. Up to this length it takes at most about 9 ms (hostile text; English: 1 ms). tiktoken
-releases the GIL while it counts."""
+"""Text with more characters than this should be counted in a worker thread, so that it does not
+block other clients.
+
+Up to this length, counting takes about 1 ms for English and at most about 9 ms for hostile text.
+tiktoken releases the GIL while it counts.
+"""
 
 TALLY_CHARS_MIN: Final = 256
-"""Shorter texts are always counted whole."""
+"""Text up to this length is always counted from scratch. A `Tally` recognises longer text by this
+many leading characters."""
 
 
 SUMMARY_FRAME_TOKENS: Final = 80
-"""What Anthropic bills for its own words around a `compaction` block."""
+"""The tokens that Anthropic bills for the text it adds around a `compaction` block."""
 
 ENCRYPTED_CHARS_PER_TOKEN: Final = 5
 
 
-# A position where a token of all encodings ends: after a letter or digit, and before a
-# blank or a mark that is no letter, digit, combining mark or apostrophe. (After "x", 's may belong
-# to the word, and a combining mark does. Gemma has tokens such as "²," and "₂)".)
+# Matches up to the last position that is a token boundary in every encoding: after a letter or
+# digit, and before whitespace or punctuation. Apostrophes and combining marks are excluded because
+# they can continue a word, and some digits because Gemma has tokens such as "²," and "₂)".
 _TOKEN_END = re.compile(r".*[^\W_¹²³₁₂](?=[ \n!-&(-/:-@\[-`{-~。，、！？：；])", re.DOTALL)
 
 
 def count_text(tokenizer: str, text: str) -> int:
-    """The number of tokens of `text`, read as ordinary characters: [0, UTF-8 bytes of text], or at
-    most twice as many for an estimate. Lone surrogates count as U+FFFD.
+    """Count the tokens of `text`. Special tokens are read as ordinary characters, and lone
+    surrogates count as U+FFFD.
 
-    Raises UnknownTokenizer.
+    The result is at most the number of UTF-8 bytes in the text, or twice that if the tokenizer is
+    an estimate. Raises UnknownTokenizer.
     """
     tally = _tally.get() if len(text) > TALLY_CHARS_MIN else None
     if tally is None and len(text) <= SLICE_CHARS_MAX:
@@ -97,28 +105,32 @@ def count_text(tokenizer: str, text: str) -> int:
         return estimate.of(text, count_text(estimate.vocabulary, text))
     if tally is not None:
         return tally.count(tokenizer, text)
-    # The longest texts are counted in a thread, which would wait for the GIL after each new word.
+    # Very long text is counted in a worker thread, where the word-by-word counter would have to
+    # wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
     count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
     return _continue_count(count, _Counted(), text).tokens
 
 
 class _Counted(NamedTuple):
-    """A text with its count, and the position from which its successor is counted."""
+    """A text and its token count, with the state needed to resume counting when the text grows."""
 
     text: str = ""
     tokens: int = 0
     shared: int = 0
-    """The number of first characters on which the fields below depend."""
+    """The length of the prefix that a new text must share with `text` for counting to resume at
+    `position`."""
     slice_start: int = 0
     position: int = 0
-    """A token ends here."""
+    """The token boundary at which counting resumes. `tokens_before` tokens precede it."""
     tokens_before: int = 0
 
 
 class Tally:
-    """Counts texts that grow. Each round costs as much as the text that is new, and what follows it
-    in the same JSON. The counts are exactly those without a tally.
+    """Counts growing text, such as a streaming message, incrementally.
+
+    Each round tokenizes only the new text and whatever follows it in the same JSON. The counts are
+    exactly the same as without a tally.
 
         with tally.round():
             cost = count_part(tokenizer, part)
@@ -130,7 +142,8 @@ class Tally:
 
     @contextmanager
     def round(self) -> Iterator[None]:
-        """Make `count_text` continue the counts of the round before."""
+        """Within this block, `count_text` resumes the counts of the previous round instead of
+        starting over."""
         self._previous, self._current = self._current, {}
         token = _tally.set(self)
         try:
@@ -139,7 +152,8 @@ class Tally:
             _tally.reset(token)
 
     def count(self, vocabulary: str, text: str) -> int:
-        """As `count_text`. A text is known again by its beginning."""
+        """Count the tokens of `text`, reusing the work for an earlier text with the same
+        beginning."""
         key = vocabulary, text[:TALLY_CHARS_MIN]
         known = self._current.get(key) or self._previous.get(key) or _Counted()
         if known.text != text:
@@ -152,11 +166,13 @@ _tally: ContextVar[Tally | None] = ContextVar("tally", default=None)
 
 
 def _continue_count(count: Callable[[str], int], known: _Counted, text: str) -> _Counted:
-    """Count the successor of a known text. Its slices are the same as if no text were known."""
+    """Count `text`, reusing the count of the prefix that it shares with `known`. The text is sliced
+    at the same positions as in a count from scratch."""
     previous, _, shared, start, position, total = known
     if not text.startswith(previous[:shared]):
         shared = start = position = total = 0
-    # What two forms share, the next one has too. What follows, such as the end of a JSON, may move.
+    # A prefix that two versions share will be in the next version too. The rest, such as closing
+    # JSON brackets, may move.
     while shared < len(previous) and text.startswith(previous[shared : shared + 32], shared):
         shared = min(shared + 32, len(previous))
     while start + SLICE_CHARS_MAX < shared:
@@ -184,8 +200,11 @@ def _slice_end(text: str, start: int) -> int:
 
 
 def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model = "") -> list[int]:
-    """The cost of each part of a message for `model`, in order. The first one that costs anything
-    has what a chat template adds to the message. Raises UnknownTokenizer."""
+    """Count the tokens of each part of a message for `model`, in order.
+
+    The chat template's markup for the message is added to the first part with a non-zero count.
+    Raises UnknownTokenizer.
+    """
     if len(parts) == 1:
         part = parts[0]
         if (
@@ -199,7 +218,8 @@ def count_parts(tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model
 
 
 def with_markup(tokenizer: str, counts: list[int], model: Model) -> list[int]:
-    """`count_parts` from the results of `count_part`. Changes `counts`."""
+    """Add the chat template's per-message markup to the first non-zero value in `counts`, which are
+    results of `count_part`. Modifies `counts` and returns it."""
     markup = profile_of(model).rates.template.message
     if markup and any(counts):
         counts[counts.index(next(filter(None, counts)))] += markup
@@ -207,7 +227,7 @@ def with_markup(tokenizer: str, counts: list[int], model: Model) -> list[int]:
 
 
 def count_part(tokenizer: str, part: Mapping[str, Any], model: Model = "") -> int:
-    """The cost of one part for `model`. Raises UnknownTokenizer."""
+    """Count the tokens of one message part for `model`. Raises UnknownTokenizer."""
     if part["type"] == "text" and isinstance(text := part.get("text"), str):
         return count_text(tokenizer, text)
     kind, profile = part_kind(part), counting_profile(tokenizer, model)
@@ -229,8 +249,9 @@ def count_part(tokenizer: str, part: Mapping[str, Any], model: Model = "") -> in
 
 
 def _count_reasoning(tokenizer: str, part: Mapping[str, Any], profile: ModelProfile) -> int:
-    """The cost of its text, or of encrypted reasoning, of which the text is at most a summary. A
-    signature counts only without a text: it then contains the reasoning."""
+    """Count a reasoning part as the larger of its text and its encrypted content, since the text
+    may be only a summary. A signature counts only if there is no text, because it then contains the
+    reasoning."""
     text = sent_reasoning(part)
     if text is None:
         return _count_object(tokenizer, part, profile)
@@ -248,8 +269,8 @@ def _pieces(part: Mapping[str, Any]) -> list[Piece]:
 
 
 def _tool_pieces(part: Mapping[str, Any], kind: int) -> list[Piece]:
-    """The call and the result in a part of this kind, as the writers read them. Empty for all other
-    parts, and for a tool that the provider ran: that goes back as it came."""
+    """The tool call and tool result in a part, as they are read for writing a request. Empty for
+    other parts, and for a tool that the provider ran, which is sent back unchanged."""
     if kind not in (CALL, RESULT, CALL_AND_RESULT):
         return []
     pieces = _pieces(part)
@@ -282,13 +303,13 @@ def _count_output(tokenizer: str, result: Piece, profile: ModelProfile) -> int:
 
 
 def _count_media(tokenizer: str, piece: Piece, profile: ModelProfile) -> int:
-    """The cost of a file, or of a text that stands with files or in place of one."""
+    """Count the tokens of a media piece, or of a text piece that accompanies or replaces media."""
     cost = piece.text if piece.kind == TEXT else media_tokens(piece.part, piece.media, profile)
     return count_text(tokenizer, cost) if isinstance(cost, str) else cost
 
 
 def _count_markup(tokenizer: str, piece: Piece, markup: ToolMarkup, spaced: bool) -> int:
-    """The cost of a call, or of a result without its output."""
+    """Count the tokens of a tool call, or of a tool result without its output."""
     tokens = count_text(tokenizer, piece.name)
     if piece.kind == RESULT:
         return tokens + markup.result
@@ -309,7 +330,8 @@ def _count_value(tokenizer: str, value: Any, spaced: bool) -> int:
 
 
 def _count_object(tokenizer: str, part: Mapping[str, Any], profile: ModelProfile) -> int:
-    """The cost of a part that a model gets as JSON, or of a part with binary data."""
+    """Count a part as JSON text, with any media and encrypted data in it counted at their own
+    rates."""
     json = _compact_json(part)
     if not may_have_binary(json):
         return _count_with_stubs(tokenizer, json, profile)
@@ -320,7 +342,8 @@ def _count_object(tokenizer: str, part: Mapping[str, Any], profile: ModelProfile
 
 
 def _count_with_stubs(tokenizer: str, json: str, profile: ModelProfile) -> int:
-    """A file in an unknown member costs what its content is: media, or else encrypted data."""
+    """Count JSON that may contain stubs of stored files in unknown fields. Each file is counted as
+    media if its content is media, and otherwise as encrypted data."""
     if SIGN not in json:
         return count_text(tokenizer, json)
     tokens = count_text(tokenizer, with_notes(json, ""))
@@ -332,9 +355,10 @@ def _count_with_stubs(tokenizer: str, json: str, profile: ModelProfile) -> int:
 def count_outputs(
     tokenizer: str, parts: Sequence[Mapping[str, Any]], model: Model = ""
 ) -> dict[int, int]:
-    """The cost of the output alone, by position, for parts that contain a call and its result.
+    """Count only the output of each part that holds both a tool call and its result.
 
-    Clearing the result saves this cost. Raises UnknownTokenizer.
+    The result maps the part's index to the tokens that clearing its output would remove. Raises
+    UnknownTokenizer.
     """
     costs: dict[int, int] = {}
     for position, part in enumerate(parts):
@@ -347,8 +371,9 @@ def count_outputs(
 
 
 def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: Model = "") -> bool:
-    """Whether the part is a text or a result that a model gets as the string that it is. It then
-    costs `count_text` of that string, and a rest that does not depend on the string."""
+    """Whether the part is text, or a tool result whose string is sent to the model verbatim. The
+    cost of such a part is `count_text` of the string plus an amount that does not depend on the
+    string."""
     if part["type"] == "text":
         return True
     match _tool_pieces(part, part_kind(part)):
@@ -359,11 +384,10 @@ def is_plain_text(tokenizer: str, part: Mapping[str, Any], model: Model = "") ->
 
 
 def distribute(total: int, weights: Sequence[int]) -> list[int]:
-    """Spread `total` over `weights` by largest remainder: whole numbers, in proportion, whose sum
-    is `total`.
+    """Split `total` into whole numbers in proportion to `weights`, by the largest remainder method.
 
-    Equal remainders go to earlier positions. If all weights are 0, the shares are equal. Without
-    weights there are no shares. Raises ValueError if `total` or a weight is negative.
+    Ties go to earlier positions. If all weights are 0, the shares are equal, and if there are no
+    weights, the result is empty. Raises ValueError if `total` or a weight is negative.
     """
     if total < 0 or any(weight < 0 for weight in weights):
         raise ValueError("total and weights must not be negative")
@@ -384,6 +408,6 @@ def _compact_json(value: Any) -> str:
     try:
         return str(msgspec.json.encode(value), "utf-8")
     except UnicodeEncodeError:
-        # A lone surrogate. The HTTP layer refuses them, but counting must not fail either.
+        # A lone surrogate. The HTTP layer rejects them, but counting must not fail either.
         text = dumps(value, ensure_ascii=False, separators=(",", ":"))
         return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")

@@ -1,13 +1,13 @@
-"""The cost of images, files, audio and video: their measure times a rate (`rates`).
+"""Counts the tokens of images, documents, audio and video from their size and the model's rates.
 
-A measure is the pixels of an image, the pages of a PDF, or the seconds of sound and video. The
-length of their base64 never counts. Nothing is fetched: a file at a URL has the default measure of
-its kind, unless its part states `width` and `height`, `pages` or `duration_s`. An inline file that
-cannot be read is estimated from its size, rather too high than too low.
+Size means the pixels of an image, the pages of a PDF, or the seconds of audio and video, never the
+length of the base64. Nothing is downloaded: a file given by URL gets a default size, unless its
+part declares `width` and `height`, `pages` or `duration_s`. An unreadable inline file is estimated
+from its bytes, erring on the high side.
 
-Files come from clients, so a library gets limited time and memory for each. A file that it cannot
-read within these limits has an unknown measure, which is not an error. No pixel, page or sample is
-decoded. The libraries are imported at their first use, because most nodes never need them.
+Files come from clients, so each parser gets limited time and memory. A file that exceeds these
+limits has an unknown size, which is not an error. No pixel, page or sample is decoded. The parsers
+are imported on first use, because most processes never need them.
 """
 
 import io
@@ -39,34 +39,40 @@ from context_windows.models.profiles import ModelProfile
 from context_windows.tokens.rates import Size, image_tokens
 
 DEFAULT_S: Final = 60
-"""Assumed length of sound or video at a URL."""
+"""The assumed duration, in seconds, of audio or video that is given by URL."""
 
 BYTES_PER_S: Final = {"audio": 4_000, "video": 30_000}
-"""Assumed rates of an unreadable file: 32 kbit/s of speech, and 240 kbit/s of a small video."""
+"""The data rates used to estimate the duration of an unreadable file: 32 kbit/s for speech, and 240
+kbit/s for a small video."""
 
 PCM_BYTES_PER_S: Final = 32_000
-"""The lowest usual rate of sound without a header: 16 kHz, 16 bits."""
+"""The data rate assumed for raw audio without a header. It is the lowest common one: 16 kHz at 16
+bits."""
 
 PAGE_BYTES: Final = 10_000
-"""Assumed size of a page in an unreadable PDF, and in a document of another type."""
+"""The assumed size of a page, for estimating the page count of a PDF from its size when the count
+cannot be read."""
 
 GUESSED_PAGES_MAX: Final = 1_000
-"""No provider takes a longer document."""
+"""The upper limit of an estimated page count. No provider accepts a longer document."""
 
 NOTE_TOKENS: Final = 10
-"""The cost of the note that a model gets in place of media that it does not read."""
+"""The tokens of the note that is sent in place of media that the model cannot read."""
 
 MEASURE_MAX: Final = 1_000_000
-"""Maximum credible width, height, number of seconds or number of pages. Larger values are
+"""The largest credible width, height, duration in seconds or page count. Larger values are
 ignored."""
 
 MEDIA_TOKENS_MAX: Final = 10_000_000
-"""Maximum cost of a part, for any size that it states. Equal to the largest budget of a context."""
+"""The maximum token count of a media part, whatever size it declares. It equals the largest budget
+that a context can have."""
 
 
 def media_tokens(part: Part, media: Media | None, model: ModelProfile) -> int | str:
-    """The cost of a media part in tokens, or the text to count if it is a text file. `media` is
-    None if the part has no content that a provider could load. Never raises."""
+    """Return the tokens of a media part or, for a text file, the text that the caller must count.
+
+    `media` is None if the part has no content that a provider could load. Never raises.
+    """
     if text := text_in(media) if media else document_text(part):
         stub = parse_stub(media.data) if media else None
         return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
@@ -79,7 +85,8 @@ def media_tokens(part: Part, media: Media | None, model: ModelProfile) -> int | 
 
 
 def stub_tokens(stub: Stub, model: ModelProfile) -> int | None:
-    """The cost of a file in a member that no format knows; None unless its content is media."""
+    """The tokens of a stored file that was found in a field unknown to every format. None if the
+    file's content is not media."""
     mime = media_type(stub)
     if not mime.startswith(BINARY_TYPES):
         return None
@@ -89,7 +96,8 @@ def stub_tokens(stub: Stub, model: ModelProfile) -> int | None:
 
 
 def _binary_tokens(media: Media, claims: Claims, model: ModelProfile) -> int:
-    # Some hosts read documents for every model. Apps send turns with sound to OpenAI's audio model.
+    # Documents and OpenAI's audio count in full even if the model cannot read them: some hosts
+    # extract documents for every model, and apps route turns with audio to OpenAI's audio model.
     is_rerouted = media.kind == "audio" and model.provider == "openai" and not model.is_open
     if model.media is not None and media.kind not in (*model.media, "file") and not is_rerouted:
         return NOTE_TOKENS
@@ -115,7 +123,8 @@ def _pages(media: Media) -> int:
     measures, size = _measure_media(media)
     if _is_unreadable(media, measures):
         return 0
-    # A page of text may be much smaller. But it has a stream, which no encryption hides.
+    # A text page can be far smaller than PAGE_BYTES, but each page has a stream, and streams can be
+    # counted even in an encrypted file.
     return measures.pages or min(GUESSED_PAGES_MAX, max(1 + size // PAGE_BYTES, measures.streams))
 
 
@@ -136,26 +145,31 @@ def _seconds(media: Media) -> float:
 # --- measuring files -----------------------------------------------------------------------------
 
 READ_S: Final = 0.2
+"""The CPU time allowed for reading any file, in seconds."""
 READ_S_PER_MB: Final = 0.5
-"""The CPU time after which reading a file ends: a share for each file, and one for its size."""
+"""The CPU time allowed for reading a file in addition to `READ_S`, in seconds per megabyte."""
 
 STREAM_BYTES_MAX: Final = 4 << 20
+"""The maximum size of a decompressed stream in a PDF, in bytes."""
 STREAM_RATIO_MAX: Final = 50
-"""Limits of a decompressed stream in a PDF: in bytes, and as a multiple of the file's size. They
-also limit the work between two checks of the time."""
+"""The maximum size of a decompressed stream in a PDF, as a multiple of the file's size. Like
+`STREAM_BYTES_MAX`, this also limits the work between two checks of the time limit."""
 
 TRAILER_BYTES: Final = 4096
-"""A PDF without its end marker in so many last bytes is cut off."""
+"""A PDF is considered truncated if its `%%EOF` marker is not within this many bytes of its end."""
 
 MEASURES_MAX: Final = 16_384
-"""Number of files whose measures are kept. A window is read again after each append."""
+"""The number of files whose measurements are cached. The cache is needed because the same window is
+read again after each append."""
 
 _measures: dict[bytes, int] = {}
 
 
 def measure_content(content: bytes, count_text_file: Callable[[bytes], int]) -> Measures:
-    """All that can be known of a file of any type. `count_text_file` gives the tokens of a file of
-    text, and 0 for any other."""
+    """Measure a file of any type: its dimensions, page count, duration or text tokens.
+
+    `count_text_file` must return the tokens of a text file, and 0 for any other file.
+    """
     if b"%PDF" in content[:1024]:
         return _document_measures(content)
     if size := image_size(content):
@@ -166,8 +180,8 @@ def measure_content(content: bytes, count_text_file: Callable[[bytes], int]) -> 
 
 
 def _measure_media(media: Media) -> tuple[Measures, int]:
-    """The measures that matter for an inline file of this kind, and its size in bytes. A file that
-    lies elsewhere has neither."""
+    """Return the measurements that are relevant for this kind of media, and its size in bytes. Both
+    are zero unless the content is inline."""
     if stub := parse_stub(media.data):
         return stub.measures, stub.size_bytes
     content = b64decode(media.data)
@@ -181,9 +195,12 @@ def _measure_media(media: Media) -> tuple[Measures, int]:
 
 
 def measure(media: Media) -> int:
-    """The longer side of an inline image in pixels, or the pages of an inline PDF; 0 if unknown,
-    or `UNREADABLE`. This is for the limits of providers, and reads each file of a window once. Call
-    it in a worker thread: reading a file takes up to `READ_S` and its share of `READ_S_PER_MB`."""
+    """Return the longer side of an inline image in pixels, or the page count of an inline PDF.
+
+    The result is 0 if unknown, and `UNREADABLE` for a PDF that a provider could not open. It is
+    used to check providers' limits, and is cached so that each file is read once. Call this in a
+    worker thread: reading a file takes up to `READ_S` plus `READ_S_PER_MB` for each megabyte.
+    """
     key = blake2b(media.data.encode(), digest_size=16, person=media.mime.encode()[:16]).digest()
     found = _measures.get(key)
     if found is None:
@@ -208,11 +225,11 @@ def _limited(number: int) -> int:
 
 
 def image_size(content: bytes) -> Size | None:
-    """The size of a raster image, None if it is unknown."""
+    """The width and height of a raster image in pixels; None if they cannot be read."""
     import imagesize  # type: ignore[import-untyped]
 
     if content.startswith(b"<"):
-        return None  # SVG, which needs a parser of XML
+        return None  # SVG, which would need an XML parser
     width, height = imagesize.get(_TimedFile(content), exif_rotation=False)
     return (int(width), int(height)) if width > 0 and height > 0 else None
 
@@ -235,11 +252,11 @@ def pdf_pages(content: bytes) -> int | None:
         with limits:
             try:
                 reader = pypdf.PdfReader(_TimedFile(content))
-            except pypdf.errors.DependencyError:  # Only AES can tell whether it has a password.
+            except pypdf.errors.DependencyError:  # Checking for a password would need AES.
                 return UNREADABLE
             if reader.is_encrypted and not reader.decrypt(""):
                 return UNREADABLE
-            # The root of the page tree states the number. To visit each page takes much longer.
+            # The root of the page tree states the number. Visiting each page is much slower.
             stated = reader.root_object["/Pages"]["/Count"]  # type: ignore[index]
             return int(stated) if stated > 0 else len(reader.pages) or None
     except Exception:  # A damaged file raises errors of any type.
@@ -247,7 +264,7 @@ def pdf_pages(content: bytes) -> int | None:
 
 
 def duration_s(content: bytes) -> float | None:
-    """The length of sound or video in seconds, None if it is unknown, as for WebM."""
+    """The duration of audio or video in seconds; None if it cannot be read, as for WebM."""
     from tinytag import TinyTag
 
     try:
@@ -262,8 +279,8 @@ def duration_s(content: bytes) -> float | None:
 
 
 class _TimedFile(io.BytesIO):
-    """A file that cannot be read any more when its time is used up. A thread cannot be stopped from
-    outside."""
+    """An in-memory file whose `read` raises `TimeoutError` once its CPU time is used up. This is
+    how a slow parser is stopped, since a thread cannot be interrupted from outside."""
 
     def __init__(self, content: bytes) -> None:
         super().__init__(content)

@@ -1,4 +1,4 @@
-"""Applies a model's rates: finds the profile to count with, and works out the cost of an image.
+"""Selects the model profile to count tokens with, and computes the token cost of images.
 
 The formulas are from developers.openai.com ("images-vision"), platform.claude.com ("vision") and
 ai.google.dev ("tokens"). docs/design/formats.md compares them with real bills.
@@ -14,36 +14,41 @@ Size = tuple[int, int]
 """Width and height in pixels."""
 
 INSERTED_ANSWER_TOKENS: Final = 8
-"""The cost of the answer that a chat template needs between a result and a user's message. A
-message is counted before the next one is known, so each result pays for it."""
+"""The tokens of the filler assistant message that chat templates need between a tool result and a
+user message. Every tool result reserves them, because it is counted before the next message is
+known."""
 
 
 def counting_profile(tokenizer: str, model: Model) -> ModelProfile:
-    """The profile whose rates apply. Without a model, it is one that suits the tokenizer."""
+    """The model profile whose token rates apply. If no model is named, a typical profile for the
+    tokenizer is used."""
     profile = profile_of(model)
     return profile if profile.name else tokenizer_profile(tokenizer)
 
 
 def cost_factors(tokenizer: str, model: Model) -> tuple[object, ...]:
-    """Everything that decides the cost of a message. If it is equal, so are all counts."""
+    """All settings that affect token counts. Two combinations of tokenizer and model with equal
+    factors give the same count for every message."""
     profile = counting_profile(tokenizer, model)
     of_model = profile.rates, profile.media, profile.provider, inserted_answer_tokens(profile)
     return tokenizer, *of_model, reads_reasoning(profile)
 
 
 def reads_reasoning(model: ModelProfile) -> bool:
-    """Whether earlier reasoning can reach the model, and so costs tokens."""
+    """Whether earlier reasoning can be sent to this model, and therefore costs tokens."""
     return not model.is_open or bool(model.rules.reasoning_field)
 
 
 def inserted_answer_tokens(model: ModelProfile) -> int:
-    """The tokens that each tool result reserves for an answer that the writer may insert."""
+    """The tokens that each tool result reserves for a filler assistant message, which may have to
+    be inserted after it; 0 if the model never needs one."""
     is_needed = model.rules.chat_template and model.rules.tools
     return INSERTED_ANSWER_TOKENS + model.rates.template.message if is_needed else 0
 
 
 def image_tokens(rate: ImageRate, size: Size, detail: str) -> int:
-    """The cost of an image of this size. `detail` is OpenAI's setting for its resolution."""
+    """The tokens of an image of this size. `detail` is OpenAI's setting for the image's
+    resolution."""
     match rate.method:
         case "flat":
             return rate.tokens_max

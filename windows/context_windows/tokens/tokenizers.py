@@ -1,8 +1,8 @@
-"""Builds the function that counts tokens for each tokenizer, from the ranks in this package.
+"""Loads the bundled vocabularies, and provides the counting function for each tokenizer.
 
-A vocabulary is built at its first use, and stays for the life of the process. It counts with
-tiktoken, unless the process has passed its own counters to `use_counters`. Everything here is safe
-from any thread. The SHA-256 of the ranks is checked at each load.
+A vocabulary is loaded on first use and kept for the life of the process. Its SHA-256 is verified on
+loading. Counting uses tiktoken, unless the process has installed other counters with
+`use_counters`. Everything here is thread-safe.
 """
 
 import hashlib
@@ -25,7 +25,8 @@ TOKENIZERS: tuple[str, ...] = (
 DEFAULT_TOKENIZER = TOKENIZERS[0]
 
 PACKED_BYTES_MAX = 16 * 2**20
-"""Maximum size of unpacked ranks; o200k_base needs 1.6 MiB, gemma3 2.1."""
+"""The maximum size of a vocabulary file after decompression. o200k_base needs 1.6 MiB, and gemma3
+needs 2.1 MiB."""
 
 _VOCABULARY_OF: Final = {name: name for name in VOCABULARIES} | {
     name: estimate.vocabulary for name, estimate in ESTIMATES.items()
@@ -33,23 +34,24 @@ _VOCABULARY_OF: Final = {name: name for name in VOCABULARIES} | {
 
 
 class UnknownTokenizer(ValueError):
-    """The package has no such tokenizer. The message lists the available ones."""
+    """The requested tokenizer does not exist. The error message lists the available ones."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"Unknown tokenizer {name!r}; use one of {', '.join(TOKENIZERS)}.")
 
 
 class Counters(NamedTuple):
-    """The functions that count a text in one vocabulary. Both return exactly tiktoken's count."""
+    """Two functions that count the tokens of text in one vocabulary. Both must return exactly
+    tiktoken's count."""
 
     any_text: Callable[[str], int]
-    """Releases the GIL while it counts a long text."""
+    """Counts text of any length, and releases the GIL while it counts long text."""
     short_text: Callable[[str], int]
-    """May be faster, and may hold the GIL."""
+    """Counts short text. It may be faster than `any_text`, and may hold the GIL."""
 
 
 def tiktoken_counters(vocabulary: str) -> Counters:
-    """The default counters of one of `VOCABULARIES`."""
+    """Build the default counters, which use tiktoken, for a name in `VOCABULARIES`."""
     built = encoding(vocabulary)
 
     def count(text: str) -> int:
@@ -65,19 +67,24 @@ _loading = threading.RLock()
 
 
 def use_counters(build: Callable[[str], Counters]) -> None:
-    """From now on, load a vocabulary by calling `build` with its name in `VOCABULARIES`.
-    Vocabularies that are already loaded keep their counters."""
+    """Replace tiktoken with other token counters for all vocabularies that are loaded from now on.
+
+    `build` is called with a name in `VOCABULARIES`. Vocabularies that are already loaded keep their
+    counters.
+    """
     global _build
     _build = build
 
 
 def is_loaded(tokenizer: str) -> bool:
-    """Whether a count can start without loading a vocabulary. Raises UnknownTokenizer."""
+    """Whether the tokenizer's vocabulary is already in memory, so that counting will not have to
+    load it. Raises UnknownTokenizer."""
     return (_VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer)) in _counters
 
 
 def short_counter(tokenizer: str) -> Callable[[str], int]:
-    """The function that counts short texts, also for an estimate. Raises UnknownTokenizer."""
+    """Return the function that counts the tokens of short text. `tokenizer` may be exact or an
+    estimate. Raises UnknownTokenizer."""
     vocabulary = _VOCABULARY_OF.get(tokenizer) or _unknown(tokenizer)
     count = (_counters.get(vocabulary) or _load(vocabulary)).short_text
     if (estimate := ESTIMATES.get(tokenizer)) is None:
@@ -86,7 +93,8 @@ def short_counter(tokenizer: str) -> Callable[[str], int]:
 
 
 def token_counter(vocabulary: str) -> Callable[[str], int]:
-    """The function that counts any text in one of `VOCABULARIES`. Raises UnknownTokenizer."""
+    """Return the function that counts the tokens of text of any length, for a name in
+    `VOCABULARIES`. Raises UnknownTokenizer."""
     return (_counters.get(vocabulary) or _load(vocabulary)).any_text
 
 
@@ -98,8 +106,8 @@ def _load(vocabulary: str) -> Counters:
 
 
 def encoding(vocabulary: str) -> tiktoken.Encoding:
-    """tiktoken's encoding of one of `VOCABULARIES`, which takes 20 to 70 MiB. Raises
-    UnknownTokenizer."""
+    """Return tiktoken's encoding for a name in `VOCABULARIES`. It is built once, and takes 20 to 70
+    MiB of memory. Raises UnknownTokenizer."""
     with _loading:
         if vocabulary not in _encodings:
             ranks, pattern = unpack(packed_ranks(vocabulary)), VOCABULARIES[vocabulary].pattern
@@ -113,8 +121,8 @@ def encoding(vocabulary: str) -> tiktoken.Encoding:
 
 
 def packed_ranks(name: str) -> bytes:
-    """The packed ranks of one of `VOCABULARIES`. Raises UnknownTokenizer, and ValueError if they
-    are damaged."""
+    """Read the token table of a bundled vocabulary, in the binary format that `unpack` parses.
+    Raises UnknownTokenizer, or ValueError if the file is damaged."""
     vocabulary = VOCABULARIES.get(name) or _unknown(name)
     file = resources.files("context_windows.tokens") / "ranks" / f"{name}.xz"
     packed = lzma.LZMADecompressor().decompress(file.read_bytes(), max_length=PACKED_BYTES_MAX)
@@ -126,11 +134,12 @@ def packed_ranks(name: str) -> bytes:
 
 
 def unpack(packed: bytes) -> dict[bytes, int]:
-    """Token → rank. Raises ValueError if the lengths do not add up.
+    """Parse a packed vocabulary into a mapping from token to rank (its id). Raises ValueError if
+    the data is truncated or repeats a token.
 
-    Layout: a count `n` (32 bits, little endian), `n` lengths of one byte each, then the bytes of
-    the tokens. The rank of a token is its position. The format is a third smaller than the
-    published text (a line with base64 and a number per token) and loads three times as fast.
+    The layout is a count `n` (32 bits, little endian), `n` lengths of one byte each, and then the
+    bytes of the tokens. A token's rank is its position. This format is a third smaller than the
+    published one (a line with base64 and a number per token), and loads three times as fast.
     """
     count = int.from_bytes(packed[:4], "little")
     ranks: dict[bytes, int] = {}

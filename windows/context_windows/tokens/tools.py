@@ -1,8 +1,9 @@
-"""Counts what tool definitions add to a prompt: their text as the model reads it, and the text with
-which its provider or template introduces tools.
+"""Counts the tokens that tool definitions add to a prompt.
 
-The numbers are rounded up from the bills in the recordings of pydantic/pydantic-ai (4fda38988), and
-from the templates of open models. Models that share a tokenizer get the highest usual figure.
+The count covers each definition as the model sees it, plus the text with which the provider or chat
+template introduces tools. The numbers are rounded up from the bills recorded in
+pydantic/pydantic-ai (4fda38988), and from the templates of open models. Models that share a
+tokenizer get the highest common figure.
 """
 
 import json
@@ -12,12 +13,13 @@ from typing import Any, NamedTuple
 from context_windows.tokens.counting import count_text
 
 Definition = Mapping[str, Any]
-"""A function: `name`, `parameters`, and `description` if it has one. Or a tool that the provider
-runs, which has a `type`."""
+"""A tool definition. A function has `name`, `parameters` and optionally `description`. A tool that
+the provider runs has a `type`."""
 
 
 def count_tools(tokenizer: str, definitions: Sequence[Definition]) -> int:
-    """The cost of all tools of a request; 0 without any. Raises UnknownTokenizer."""
+    """Count the tokens that these tool definitions add to a request; 0 if there are none. Raises
+    UnknownTokenizer."""
     if not definitions:
         return 0
     style = _STYLES.get(tokenizer.partition("-")[0], _OTHER)
@@ -31,12 +33,14 @@ def count_tools(tokenizer: str, definitions: Sequence[Definition]) -> int:
 
 
 def count_loaded_tool(tokenizer: str, definition: Definition) -> int:
-    """The cost of a deferred function where a message loads it. Raises UnknownTokenizer."""
+    """Count the tokens that a tool with `defer_loading` adds to the message that loads it. Raises
+    UnknownTokenizer."""
     return count_text(tokenizer, _json(definition))
 
 
 def _json(definition: Any) -> str:
-    """As `tojson` of chat templates writes it, with a blank after each comma and colon."""
+    """Encode JSON as the `tojson` filter of chat templates does, with a space after each comma and
+    colon."""
     return json.dumps(definition, ensure_ascii=False)
 
 
@@ -45,7 +49,8 @@ def _wrapped_json(definition: Definition) -> str:
 
 
 def _typescript(definition: Definition) -> str:
-    """As OpenAI's models read a function ("OpenAI Harmony Response Format", Function calling)."""
+    """Render a function definition as the TypeScript that OpenAI's models see ("OpenAI Harmony
+    Response Format", Function calling)."""
     head = f"// {definition['description']}\n" if "description" in definition else ""
     return f"{head}type {definition['name']} = (_: {_type(definition['parameters'])}) => any;\n"
 
@@ -69,11 +74,11 @@ def _type(schema: Any) -> str:
 class _Style(NamedTuple):
     write: Callable[[Definition], str]
     opening_tokens: int
-    """The provider's or template's own text on how to call tools."""
+    """The tokens of the instructions on calling tools that the provider or chat template adds."""
 
 
 _STYLES = {
-    # by the tokenizer's name up to its first hyphen
+    # The key is the tokenizer's name up to its first hyphen.
     "o200k_base": _Style(_typescript, 100),
     "cl100k_base": _Style(_typescript, 100),
     "claude": _Style(_json, 600),
@@ -84,10 +89,11 @@ _STYLES = {
     "deepseek": _Style(_wrapped_json, 290),
 }
 _OTHER = _Style(_wrapped_json, 650)
-"""Llama 4 and Nova have long openings, and Llama 3 indents its JSON."""
+"""The style for all other tokenizers. Its overhead is high because Llama 4 and Nova add long
+instructions, and Llama 3 indents its JSON."""
 
 _HOSTED_TOKENS = {
-    # by the beginning of the type; the first that fits counts
+    # The key is a prefix of the tool's type. The first match wins.
     "web_search_2025030": 1_700,
     "web_search_2026": 1_700,
     "web_search": 4_400,
@@ -102,5 +108,5 @@ _HOSTED_TOKENS = {
     "text_editor": 700,
     "bash": 250,
 }
-"""What a provider adds for a tool of its own, before any result. The last three are from
-platform.claude.com, "pricing"."""
+"""The tokens that a provider adds to the prompt for each of its built-in tools, not counting
+results. The last three are from platform.claude.com, "pricing"."""
