@@ -294,7 +294,7 @@ def used_bytes() -> int:
 
 async def in_thread(work: Callable[[], Result]) -> Result:
     """Do work for the running request, in the thread for its size."""
-    thread = _THREADS[(used_bytes() > SMALL_BYTES) + (used_bytes() > LARGE_BYTES)]
+    thread = _thread_for(used_bytes())
     running = asyncio.wrap_future(job := thread.submit(work))
     try:
         return await asyncio.shield(running)
@@ -321,6 +321,13 @@ def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     longest = max([max(map(len, texts), default=0), *starmap(mul, wide)])
     more = sum([length * (width - 1) for length, width in wide])
     return Weight(values, len(json) + more + longest + VALUE_BYTES * values)
+
+
+def _thread_for(size_bytes: int) -> ThreadPoolExecutor:
+    small, medium, large = _THREADS
+    if size_bytes > LARGE_BYTES:
+        return large
+    return medium if size_bytes > SMALL_BYTES else small
 
 
 async def _with_timeouts(pieces: AsyncIterable[bytes]) -> AsyncIterator[bytes]:

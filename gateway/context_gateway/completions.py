@@ -162,8 +162,9 @@ class Completion:
 
 def _report(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str, str]:
     codes = Counter(each["code"] for each in window.omitted)
-    codes["media_over_limit"] += is_without_images
-    omitted = ", ".join(f"{code}={count}" for code, count in sorted((+codes).items()))
+    if is_without_images:
+        codes["media_over_limit"] += 1
+    omitted = ", ".join(f"{code}={count}" for code, count in sorted(codes.items()))
     tokens = {"Contextstore-Window-Tokens": str(window.used_tokens)}
     return tokens | ({"Contextstore-Omitted": omitted} if omitted else {})
 

@@ -42,7 +42,8 @@ class Metrics:
     def count_tokens(self, bill: Bill) -> None:
         """Add the usage of an answer."""
         counts = read_usage(bill.usage)
-        self.estimates.inc(int(bill.is_estimate))
+        if bill.is_estimate:
+            self.estimates.inc()
         self.tokens.labels("input").inc(counts.input)
         self.tokens.labels("cached").inc(counts.cache_read)
         self.tokens.labels("output").inc(counts.output)

@@ -162,7 +162,8 @@ class Upstream:
                         raise await self._refusal(response)
                     has_ended = False
                     async for chunks in self._chunks(response):
-                        has_ended |= any(first_choice(each).get("finish_reason") for each in chunks)
+                        if any(first_choice(each).get("finish_reason") for each in chunks):
+                            has_ended = True
                         yield chunks
                     outcome = "ok" if has_ended else "failed"
         except ApiError as error:

@@ -97,13 +97,7 @@ async def retried_response(
     the same."""
     if attempt.key or not attempt.is_retry or (place.view and place.carried and not user):
         return None
-    chains = [place.chain] if place.chain and not place.needs_fork else []
-    if user and not chains:
-        page = await tenant.store.list_page(
-            "conv_", metadata={USER: user}, newest_first=True, limit=RETRIED_CHATS_MAX
-        )
-        chains = [Chain(tenant, each.id) for each in page.contexts]
-    for chain in chains:
+    for chain in await _chains_to_search(tenant, place, user):
         # An input behind the response is from an attempt that has failed.
         last = await chain.context.page(limit=1, branch="all", media="reference")
         stored = stored_response(last.messages[-1] if last.messages else None)
@@ -119,6 +113,19 @@ def answered_twice() -> ApiError:
     """The SDKs retry a 409."""
     text = "Another request with this Idempotency-Key has ended first. Retry to get its response."
     return ApiError(409, "idempotency_conflict", text)
+
+
+async def _chains_to_search(tenant: Tenant, place: Place, user: str | None) -> list[Chain]:
+    """Return the stored chats in which an earlier attempt may have saved its response."""
+    if place.chain and not place.needs_fork:
+        return [place.chain]
+    if not user:
+        return []
+    # The earlier attempt created a new chat with a random id, so try the user's newest chats.
+    page = await tenant.store.list_page(
+        "conv_", metadata={USER: user}, newest_first=True, limit=RETRIED_CHATS_MAX
+    )
+    return [Chain(tenant, each.id) for each in page.contexts]
 
 
 def _reused(reason: str) -> ApiError:

@@ -34,8 +34,8 @@ def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: in
     message = answer.message()
     texts = [text for name in _TEXTS if isinstance(text := message.get(name), str)]
     texts += [text for call in answer.calls for text in (call.name, *call.arguments)]
-    said_tokens = estimated_tokens(sum(len(text.encode()) for text in texts))
-    usage = {"prompt_tokens": window_tokens, "completion_tokens": said_tokens}
+    output_tokens = estimated_tokens(sum(len(text.encode()) for text in texts))
+    usage = {"prompt_tokens": window_tokens, "completion_tokens": output_tokens}
     return Bill(usage, model, left_out_tokens, True)
 
 
@@ -88,5 +88,6 @@ def _has_only_usage(json: bytes) -> bool:
     choice = first_choice(chunk)
     delta = choice.get("delta")  # LiteLLM sends a choice with an empty one.
     says_more = choice.get("finish_reason") or (isinstance(delta, dict) and any(delta.values()))
-    has_other_choices = len(chunk.get("choices") or ()) > bool(choice)
+    choice_count = len(chunk.get("choices") or ())
+    has_other_choices = choice_count > 1 if choice else choice_count > 0
     return bool(chunk.get("usage")) and not (says_more or has_other_choices or chunk.get("error"))

@@ -66,12 +66,25 @@ def _check(item: Json, param: str) -> None:
         raise invalid(f"{param}.output must be a string or a list of parts.", f"{param}.output")
     if kind in LOADERS and not isinstance(item.get("tools"), list):
         raise invalid(f"{param}.tools must be a list.", f"{param}.tools")
-    is_order = kind == "compaction_trigger" or (
-        kind == "configuration_update" and item.keys() & {"tools", "text"}
-    )
-    if is_order or not (kind in ("message", *CALLS, *RESULTS) or is_known_item(item)):
+    if not _is_supported(item):
         what = f"items of the type {kind[:50]!r}"
         raise unsupported(what, "Send messages, and the calls of your own tools.", param)
+    _check_parts(item, param)
+
+
+def _is_supported(item: Json) -> bool:
+    kind = item["type"]
+    # These items ask the provider to do something, and the gateway must not silently ignore that.
+    if kind == "compaction_trigger":
+        return False
+    if kind == "configuration_update" and item.keys() & {"tools", "text"}:
+        return False
+    return kind in ("message", *CALLS, *RESULTS) or is_known_item(item)
+
+
+def _check_parts(item: Json, param: str) -> None:
+    """Raise `ApiError` if the item contains a file id or encrypted content. Only OpenAI can read
+    either."""
     for name in ("content", "output"):
         parts = item[name] if isinstance(item.get(name), list) else ()
         for part in map(object_or_empty, parts):

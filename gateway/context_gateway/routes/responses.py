@@ -78,7 +78,8 @@ async def _stream(
         try:
             has_output = first[-1]["type"] != "response.in_progress"
             async for events in batches:
-                has_output |= bool(events)
+                if events:
+                    has_output = True
                 if events or not has_output:  # Codex's idle timeout ignores comments.
                     await send(events or first[-1:])
                 else:
