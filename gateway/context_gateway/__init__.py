@@ -1,15 +1,18 @@
-"""OpenAI's API in front of a server of Chat Completions, with conversations that fit.
+"""An OpenAI-compatible gateway that fits each chat into the context window of the model behind it.
 
     contextstore gateway --upstream http://127.0.0.1:8080/v1
 
-A history that a request carries is fitted by the library. A chain of responses is a context of the
-store, and the children of a response are its branches. The gateway keeps only caches. It reaches
-the store through the Python client, with the caller's key. docs/design/formats.md has the reasons.
+The model server only needs to support Chat Completions. If a request contains its whole history,
+the gateway fits it with the library. If a request continues a stored response, the history comes
+from the store, where responses that continue each other form one context.
 
-- `protocol` reads requests and writes events, without I/O.
-- `chains` finds and stores the messages of a response, and records the chats of other apps.
-- `upstream` calls the model, `limits` knows what it takes, and `fitting` makes windows for that.
-- `completions` and `response_handler` join these for one request of Chat Completions or of
-  Responses.
-- `routes` serves both, within the memory that `admission` grants.
+The gateway itself keeps only caches. It accesses the store through the Python client, with the
+caller's API key. docs/design/formats.md explains the design.
+
+- `protocol` parses requests and builds stream events, without I/O.
+- `chains` finds and stores chats. Its docstring defines the terms used in this package.
+- `upstream` calls the model server, `limits` tracks each model's input limits, and `fitting` builds
+  windows within those limits.
+- `completions` handles one Chat Completions request, and `response_handler` one Responses request.
+- `routes` serves both APIs over HTTP, within the memory that `admission` grants.
 """

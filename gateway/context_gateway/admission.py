@@ -1,17 +1,16 @@
-"""Keeps the requests in progress within the gateway's memory, and shares it among API keys.
+"""Admission control: keeps requests within the gateway's memory, and shares it among API keys.
 
     async with admission.admitted(key_id, length, pieces) as body:
         parsed = await in_thread(lambda: parse(body))
         hold(len(page))         # For other data that the request keeps.
         release_copies()        # When the model's server has the request.
 
-A request may wait for memory twice: while its body arrives, and before the work on it begins. After
-that it never waits, because two requests could wait for each other: `hold` raises instead.
+A request may wait for memory at two points: while its body arrives, and before its processing
+starts. After that it never waits, because two requests could deadlock; `hold` raises instead.
 
-Each key must leave a part of the memory that is available to it free, so no key can lock out the
-others. A large request must leave more free than a small one, so small ones pass those that wait.
-
-The shares of the memory, and the factors, are measured by `make faults NAME=largest ARGS=gateway`.
+Each API key must leave part of the memory available to it free, so that no key can lock out the
+others. A large request must leave more free than a small one, so small requests overtake waiting
+large ones. `make faults NAME=largest ARGS=gateway` measures the fractions and factors used here.
 """
 
 import asyncio
@@ -35,52 +34,59 @@ from context_gateway.protocol.errors import ApiError
 
 BODY_BYTES_MAX = 64 << 20
 WAIT_S = 120.0
-"""How long a request may wait for memory."""
+"""How many seconds a request may wait for memory before it fails with status 503."""
 READ_S, READ_PAUSE_S = 60.0, 15.0
-"""How long a caller may take to send a body, and how long it may pause while it does."""
+"""How many seconds a caller may take to send a request body, and the longest pause allowed."""
 
 VALUE_BYTES, REQUEST_BYTES = 100, 50_000
-"""The memory of a decoded JSON value besides its text, and of a request without a body."""
+"""The estimated memory overhead of one decoded JSON value (excluding its text), and of one request
+(excluding its body)."""
 ANSWER_COPIES = 8
-"""The last events of a response repeat its text several times."""
+"""How many copies of a model's output are budgeted for. The final events of a response repeat the
+text several times."""
 
 SMALL_BYTES, LARGE_BYTES = 64 << 10, 2 << 20
-"""Requests below, between and above these sizes have a thread each. So none waits for a much larger
-one, and only one large request at a time has the copies that fitting makes. The first
-`SMALL_BYTES` of a body are read without waiting, as the connection's buffer holds as much."""
+"""The size thresholds between small, medium and large requests.
+
+Each class has one worker thread. So no request waits for a much larger one, and only one large
+request at a time holds the copies that fitting makes. The first `SMALL_BYTES` of a body are read
+without waiting for memory, because the connection's buffer holds that much anyway.
+"""
 
 Result = TypeVar("Result")
 
 _THREADS = [ThreadPoolExecutor(1, name) for name in ("small", "medium", "large")]
 _BEYOND_16_BITS = (b"\xf0", b"\xf1", b"\xf2", b"\xf3", b"\xf4", b"\x80ud", b"\x80uD")
-"""How such a character begins in UTF-8, and as an escape that `weigh` has marked."""
+"""The byte patterns that start a character above U+FFFF, such as an emoji: in UTF-8, and as a JSON
+escape whose backslash `weigh` has replaced with 0x80."""
 _libc = ctypes.CDLL(None)
 
 
 class Weight(NamedTuple):
-    """Upper bounds for some JSON."""
+    """Upper bounds for the number of values in a JSON document, and for its memory once decoded."""
 
     values: int
     size_bytes: int
-    """Once it is decoded, with a copy of its longest text: fitting copies one text at a time."""
+    """The memory of the decoded document plus one copy of its longest string, because fitting
+    copies one string at a time."""
 
 
 class _Pool:
-    """A number of bytes that the requests of all API keys share."""
+    """A memory budget in bytes that the requests of all API keys share."""
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = self.free_bytes = size_bytes
         self.held = Counter[str]()
-        """The bytes that each key has taken."""
+        """The bytes currently reserved, by API key id."""
         self._waiting: dict[asyncio.Event, Callable[[], bool]] = {}
-        """In the order of arrival, each with its condition."""
+        """The waiting requests in order of arrival: each one's wake-up event and its condition."""
 
     def available_to(self, key_id: str) -> int:
-        """The bytes that no other key has taken."""
+        """Return the bytes that are free or already reserved by this API key."""
         return self.free_bytes + self.held[key_id]
 
     async def wait_until(self, has_room: Callable[[], bool]) -> None:
-        """Raises `ApiError` after `WAIT_S`."""
+        """Wait until `has_room()` is true. Raises `ApiError` after `WAIT_S` seconds."""
         if has_room():
             return
         self._waiting[changed := asyncio.Event()] = has_room
@@ -108,7 +114,8 @@ class _Pool:
 
 
 class _WorkingPool(_Pool):
-    """Also returns freed memory to the operating system, from time to time."""
+    """The memory budget for processing requests. It also returns freed memory to the operating
+    system, each time a quarter of the budget has been released."""
 
     def __init__(self, size_bytes: int) -> None:
         super().__init__(size_bytes)
@@ -118,22 +125,22 @@ class _WorkingPool(_Pool):
         self._freed_bytes += size_bytes
         if self._freed_bytes > self.size_bytes // 4:
             self._freed_bytes = 0
-            # After the request has unwound, and before those that wait go on.
+            # Schedule this for after the request has unwound, but before waiting requests resume.
             asyncio.get_running_loop().call_soon(_THREADS[-1].submit, _release_memory)
         super().give_back(key_id, size_bytes)
 
 
 @dataclass(slots=True)
 class _Lease:
-    """The memory of one request."""
+    """The memory that is reserved for one request."""
 
     pool: _Pool
     key_id: str
     taken_bytes: int = 0
-    """What it has taken from the pool; 0 when the request has ended."""
+    """The bytes reserved from the pool. Reset to 0 when the request ends."""
     used_bytes: int = 0
     decoded_bytes: int = 0
-    """The size of its decoded body, which it keeps until its end."""
+    """The memory of the decoded request body, which stays reserved until the request ends."""
     recording: "asyncio.Task[None] | None" = None
     """A background task that keeps this memory reserved until it finishes."""
 
@@ -142,7 +149,8 @@ _lease: ContextVar[_Lease | None] = ContextVar("lease", default=None)
 
 
 class Admission:
-    """`memory_bytes` is the limit of the whole process."""
+    """Admits each request when there is enough memory for it. `memory_bytes` is the memory limit of
+    the whole process."""
 
     def __init__(self, memory_bytes: int) -> None:
         self.body_bytes_max = min(BODY_BYTES_MAX, memory_bytes // 30)
@@ -154,8 +162,12 @@ class Admission:
     async def admitted(
         self, key_id: str, length: int | None, pieces: AsyncIterable[bytes]
     ) -> AsyncIterator[bytearray]:
-        """Read a body, and reserve memory for its request in the share of this API key. `length` is
-        None if it is unknown. The body is emptied at the end. Raises `ApiError`."""
+        """Read a request body, and reserve memory for processing it from the API key's share.
+
+        `length` is the body's size, or None if unknown. Yields the body, which is cleared on exit.
+        Raises `ApiError` if the body is too large or too slow, or if no memory becomes free in
+        time.
+        """
         body, lease = bytearray(), _Lease(self._working, key_id)
         token = _lease.set(lease)
         try:
@@ -164,7 +176,8 @@ class Admission:
             )
             yield body
         except ApiError as error:
-            clear_frames(error.__traceback__)  # They are in a cycle, and may have much.
+            # The frames are in a reference cycle, and may hold a lot of memory.
+            clear_frames(error.__traceback__)
             raise
         finally:
             taken_bytes, lease.taken_bytes = lease.taken_bytes, 0
@@ -174,7 +187,7 @@ class Admission:
                 give_back = self._working.give_back
                 lease.recording.add_done_callback(lambda _: give_back(key_id, taken_bytes))
             _lease.reset(token)
-            with suppress(BufferError):  # A thread still reads it.
+            with suppress(BufferError):  # A worker thread is still reading the body.
                 body.clear()
 
     async def _admit(
@@ -189,7 +202,7 @@ class Admission:
             weight = await in_thread_if_large(lambda: weigh(body, self.weight_max.values))
             if any(own > most for own, most in zip(weight, self.weight_max, strict=True)):
                 raise self._too_large()
-            # The decoded body, a window that is as large, and its JSON for the model's server.
+            # Reserve memory for the decoded body, an equally large window, and the window's JSON.
             needed = REQUEST_BYTES + 2 * weight.size_bytes + len(body)
             await self._working.wait_until(lambda: self._may_work(key_id, needed))
             self._working.take(key_id, needed)
@@ -201,7 +214,7 @@ class Admission:
     async def _read(
         self, key_id: str, length: int, pieces: AsyncIterable[bytes], body: bytearray
     ) -> None:
-        """Fill `body`, and take memory for each piece only when it has arrived."""
+        """Read the request into `body`, reserving memory for each fragment only once it arrives."""
         async for piece in _with_timeouts(pieces):
             if len(body) + len(piece) > length:
                 raise self._too_large()
@@ -211,8 +224,11 @@ class Admission:
             body += piece
 
     def _may_read(self, key_id: str, read_bytes: int, length: int) -> bool:
-        """A body may grow only while all the rest of it would fit too. Otherwise the pool could
-        fill up with halves of bodies, none of which can end."""
+        """Whether a partly read body may reserve more memory.
+
+        All the rest of the body must fit too. Otherwise the pool could fill up with partial bodies,
+        none of which could finish.
+        """
         pool, own = self._reading, _counted(read_bytes)
         has_other_bodies = pool.held[key_id] > own
         kept_free = pool.available_to(key_id) * 7 // 15 if has_other_bodies else 0
@@ -234,8 +250,10 @@ class Admission:
 
 
 def hold(size_bytes: int) -> None:
-    """Count more memory for the running request, until its end. Raises `ApiError` if there is no
-    room. Does nothing outside of a request."""
+    """Charge `size_bytes` of additional memory to the current request until it ends.
+
+    Never waits: raises `ApiError` if there is not enough memory. Does nothing outside a request.
+    """
     if (lease := _lease.get()) is None or not lease.taken_bytes:
         return
     pool, used = lease.pool, lease.used_bytes + size_bytes
@@ -255,7 +273,8 @@ def hold(size_bytes: int) -> None:
 
 @contextmanager
 def briefly() -> Iterator[None]:
-    """The request keeps nothing of what it holds in this block, and may use that room again."""
+    """Treat the memory that `hold` charges inside this block as temporary. After the block, the
+    current request can reuse that part of its reservation."""
     before = used_bytes()
     yield
     if lease := _lease.get():
@@ -263,8 +282,11 @@ def briefly() -> Iterator[None]:
 
 
 def release_copies() -> None:
-    """Free the memory of the running request's window. It keeps only its decoded body, for a second
-    try and for its recording. A large request keeps all, since its recording makes large copies."""
+    """Release the memory reserved for the current request's window, once the window has been sent.
+
+    The decoded body stays reserved, for a retry and for recording the chat. A large request
+    releases nothing, because recording it makes large copies.
+    """
     if (lease := _lease.get()) and lease.taken_bytes and lease.decoded_bytes <= LARGE_BYTES:
         kept = REQUEST_BYTES + lease.decoded_bytes
         lease.pool.give_back(lease.key_id, lease.taken_bytes - kept)
@@ -272,47 +294,57 @@ def release_copies() -> None:
 
 
 def keep_memory_for(recording: asyncio.Task[None]) -> None:
-    """The memory of the running request stays reserved until this task has ended too."""
+    """Keep the current request's memory reserved until the background task `recording` ends too."""
     if lease := _lease.get():
         lease.recording = recording
 
 
 def hold_chunk(json: bytes | bytearray) -> None:
-    """`hold` for a chunk of a model's answer. Its ids and counts are not kept."""
+    """Charge the current request for the memory of one streamed chunk from the model. Only the
+    deltas and log probabilities count, because the rest of the chunk is not kept."""
     kept = json
     with suppress(msgspec.DecodeError, RecursionError):
         choices = _decode_chunk(json).choices or ()
         kept = b"".join([part for one in choices for part in (one.delta, one.logprobs)])
     inner = kept.count(b"{", 1) + kept.count(b"[")
-    hold(ANSWER_COPIES * len(kept) + 3 * VALUE_BYTES * inner)  # They are joined in copies.
+    # Merging the chunks copies their contents.
+    hold(ANSWER_COPIES * len(kept) + 3 * VALUE_BYTES * inner)
 
 
 def used_bytes() -> int:
-    """The memory that is counted for the running request, or for the one that began this task."""
+    """Return the memory charged to the current request, or to the request that started this
+    task."""
     return lease.used_bytes if (lease := _lease.get()) else 0
 
 
 async def in_thread(work: Callable[[], Result]) -> Result:
-    """Do work for the running request, in the thread for its size."""
+    """Run `work` in the worker thread for the current request's size: small, medium or large."""
     thread = _thread_for(used_bytes())
     running = asyncio.wrap_future(job := thread.submit(work))
     try:
         return await asyncio.shield(running)
     finally:
-        if not (job.cancel() or running.done()):  # The caller has left, but its memory is in use.
+        # If the request was cancelled while the job runs, wait: the job still uses its memory.
+        if not (job.cancel() or running.done()):
             await asyncio.gather(running, return_exceptions=True)
 
 
 async def in_thread_if_large(work: Callable[[], Result]) -> Result:
-    """For work that takes a small request less time than the way to a thread."""
+    """Run `work` in a worker thread, or directly if the current request is small. Use this for work
+    that takes a small request less time than switching threads would."""
     return await in_thread(work) if used_bytes() > SMALL_BYTES else work()
 
 
 def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
-    """Above `values_max` it is a rough bound. In Python, one character beyond Latin-1 makes all
-    characters of its string take two bytes, and one emoji four."""
+    """Estimate the number of values in a JSON document and its decoded size, without decoding it.
+
+    With more than `values_max` values, the result may be a much rougher upper bound. The estimate
+    accounts for Python's strings: one character beyond Latin-1 makes every character of its string
+    take two bytes, and one emoji makes them take four.
+    """
     plain = bytes(json).replace(b"\\\\", b"__").replace(b'\\"', b"__").replace(b"\\u", b"\x80u")
-    pieces = plain.split(b'"', quotes_max := 4 * values_max + 4)  # For a name and a text each.
+    # Each value may have four quotes: two for its name, and two for its text.
+    pieces = plain.split(b'"', quotes_max := 4 * values_max + 4)
     if len(pieces) > quotes_max:
         return Weight(len(json), VALUE_BYTES * len(json))
     values = sum(map(b"".join(pieces[::2]).count, b"[{,"))
@@ -331,7 +363,8 @@ def _thread_for(size_bytes: int) -> ThreadPoolExecutor:
 
 
 async def _with_timeouts(pieces: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """Raises `ApiError` if the caller is too slow. Time between two reads does not count."""
+    """Yield the fragments of a request body, and raise `ApiError` if the caller sends too slowly.
+    Only the time spent waiting for the caller counts."""
     clock, left_s, source = asyncio.get_running_loop().time, READ_S, aiter(pieces)
     while True:
         began_s = clock()
@@ -349,7 +382,7 @@ async def _with_timeouts(pieces: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
 
 
 def _counted(body_bytes: int) -> int:
-    """How much of a body is taken from the pool for reading."""
+    """Return how many bytes of a body count against the memory budget for reading bodies."""
     return max(0, body_bytes - SMALL_BYTES)
 
 
@@ -358,8 +391,12 @@ def _width(text: bytes) -> int:
 
 
 def _release_memory() -> None:
-    """The traceback of an error keeps its request in a cycle, and the collector counts objects, not
-    bytes. Then glibc keeps what small objects have freed, and maps large ones in addition."""
+    """Collect garbage, and return free memory to the operating system.
+
+    Neither happens soon enough by itself. An exception's traceback keeps its request in a reference
+    cycle, and Python triggers collections by object count, not by bytes. glibc then keeps the
+    memory that small objects freed, and maps additional memory for large ones.
+    """
     gc.collect()
     if hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(0)

@@ -1,4 +1,4 @@
-"""Refuses a window for which the model's answer would look right, but be wrong."""
+"""Rejects windows that lack something essential, so that the model's answer would be misleading."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -9,7 +9,7 @@ from context_windows import FittedWindow, OmissionCode
 from contextstore import Window
 
 AnyWindow = Window | FittedWindow[Json]
-"""From the store, or from the library."""
+"""A window that was built either by the store or by the library."""
 
 _LOST_FILE: set[OmissionCode] = {
     "media_unsupported",
@@ -20,7 +20,11 @@ _LOST_FILE: set[OmissionCode] = {
 
 
 def check_window(request: Request, window: AnyWindow, limit: int | None) -> None:
-    """Raises `ApiError` unless the model gets the last item, and can do what the request asks."""
+    """Raise `ApiError` unless the window can be sent to the model as the request intends.
+
+    The window must fit within `limit` tokens, contain the request's last question or tool result,
+    have a result for every tool call, and contain the tools if a tool call is required.
+    """
     last: Json = request.items[-1] if request.items else {}
     if window.waits_for:
         raise invalid(f"No tool output found for function call {window.waits_for[0]}.", "input")
@@ -43,13 +47,13 @@ def check_window(request: Request, window: AnyWindow, limit: int | None) -> None
 
 
 def is_last_message_cut(window: AnyWindow) -> bool:
-    """Whether the window has shortened the last message of the history."""
-    # The library calls it `shortened`, and the store `truncated`.
+    """Whether the history's last message was truncated to fit the window."""
+    # The library reports this as `shortened`, and the store as `truncated`.
     return any(each["code"] in ("shortened", "truncated") for each in _last_omissions(window))
 
 
 def check_files(window: AnyWindow) -> None:
-    """Raises `ApiError` if the model does not get a file of the last message."""
+    """Raise `ApiError` if a file attached to the last message was left out of the window."""
     for each in _last_omissions(window):
         if each["part"] is not None and each["code"] in _LOST_FILE:
             raise invalid(f"A file cannot be sent: {each['why']}. Send its text instead.", "input")

@@ -1,8 +1,8 @@
-"""Answers one request of Chat Completions: fits its messages, and passes the rest through.
+"""Handles one Chat Completions request: fits its messages, and passes everything else through.
 
-Invariants: the model's input depends only on the request and on the model's limit. The caller gets
-the bytes of the model's server, except for a usage that only the gateway has asked for. A request
-that the library cannot read goes to the model as it is.
+Invariants: the model's input depends only on the request and on the model's limit. The caller
+receives the model server's bytes unchanged, except for usage data that only the gateway asked for.
+A request that the library cannot parse is sent to the model unchanged.
 """
 
 import asyncio
@@ -30,7 +30,8 @@ from context_windows import FittedWindow
 
 
 class Completion:
-    """`api_key` is the caller's. `tenant` is None without a store."""
+    """Handles one Chat Completions request: fits the messages, relays the model server's response,
+    and records the chat. `api_key` is the caller's key, and `tenant` is None without a store."""
 
     def __init__(
         self,
@@ -41,7 +42,7 @@ class Completion:
         headers: Mapping[str, str],
     ) -> None:
         self.report: dict[str, str] = {}
-        """Headers for the response, which say what the model has got."""
+        """The response headers that tell the caller the window's size and what it omitted."""
         self._services, self._tenant = services, tenant
         self._request, self._headers = request, headers
         self._names = chat_names(request.fields, headers)
@@ -51,10 +52,10 @@ class Completion:
         self._named: Json | None = None
         self._limits = ModelLimits()
         self._tokens = self._left_out_tokens = 0
-        """All three are those of the last prompt."""
+        """The size of the last prompt in tokens, and the tokens of history left out of it."""
 
     async def replies(self) -> AsyncGenerator[Reply, None]:
-        """The response of the model's server, piece by piece. Raises `ApiError`."""
+        """Call the model, and yield its server's response in fragments. Raises `ApiError`."""
         self._named = await self._services.fitter.named_policy(self._tenant, may_wait=False)
         reader, hidden, last = _Reader(), UsageFilter(), None
         try:
@@ -65,10 +66,11 @@ class Completion:
             if last is not None and (rest := hidden.finish()):
                 yield last._replace(body=rest)
         except asyncio.CancelledError:
-            if last is None and self._tokens:  # The model has been working for nothing.
+            # The caller left before any output, but the prompt has still cost tokens.
+            if last is None and self._tokens:
                 self._note(reader.finish())
             raise
-        finally:  # A client may leave as soon as it has the last word.
+        finally:  # Record here, because a client may disconnect as soon as it has the last token.
             if last is not None:
                 self._note(reader.finish())
 
@@ -78,11 +80,13 @@ class Completion:
                 async for reply in replies:
                     yield reply
         except ApiError as error:
-            # Some servers refuse each field that they do not know, before their answer begins.
+            # Some servers reject unknown fields before they start to respond. Retry without the
+            # `stream_options` that the gateway added.
             if not (self._adds_usage and error.reply and b"stream_options" in error.reply.body):
                 raise
             self._adds_usage = False
-            hold(used_bytes())  # The memory for the first window was freed when that was sent.
+            # Reserve memory again: it was released when the first window was sent.
+            hold(used_bytes())
             async with aclosing(await self._ask()) as replies:
                 async for reply in replies:
                     yield reply
@@ -97,7 +101,7 @@ class Completion:
         return services.limit_tracker.answer(self._caller, limits, prompt, self._prompt, call)
 
     def _as_prompt(self, changes: Json, tokens: int = 0, images: int = 0) -> Prompt:
-        """The caller's request with some other fields."""
+        """Build the model request from the caller's request, overriding the fields in `changes`."""
         body = self._request.fields | changes
         if self._adds_usage:
             body["stream_options"] = {**(body.get("stream_options") or {}), "include_usage": True}
@@ -115,12 +119,13 @@ class Completion:
         except ApiError as error:
             if isinstance(error, Overflow) and tokens_max:
                 raise
-            # The model's server may know the shape, read the file, or take more than the budget.
+            # Send the request unchanged. The model server may understand the format, be able to
+            # read the file, or accept more than the budget.
             self.report = {"Contextstore-Not-Fitted": ascii(error.message[:300])[1:-1]}
             return self._as_prompt({})
         if self._lacks_question(window):
             raise Overflow("Shorten the last message.", limits.limit)
-        # The operator sets a limit for a server that would cut the input in silence.
+        # `--context-tokens` is set for servers that truncate silently, so enforce it here.
         if tokens_max and window.used_tokens > tokens_max:
             raise Overflow("Shorten the system prompt or the tools.", limits.limit)
         messages, images = await fitter.within(limits, window.messages, request.model)
@@ -148,7 +153,7 @@ class Completion:
         return last.get("role") == "user" and is_last_message_cut(window)
 
     def _note(self, answer: Answer) -> None:
-        """Count the answer, and record it if the model has ended it."""
+        """Count the answer's token usage, and record the chat if the model finished the answer."""
         request, services = self._request, self._services
         bill = bill_for(answer, request.model, self._tokens, self._left_out_tokens)
         services.metrics.count_tokens(bill)
@@ -170,8 +175,8 @@ def _report(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str,
 
 
 class _Reader:
-    """Finds the answer in the bytes of a response, which is a stream or one JSON object. An answer
-    for which the gateway has no room is passed on, but not recorded."""
+    """Extracts the assistant message from the bytes of a response, either a stream or one JSON
+    object. If memory runs out, reading stops: the response is still relayed, but not recorded."""
 
     def __init__(self) -> None:
         self._answer = Answer()
@@ -215,7 +220,7 @@ class _Reader:
 
 
 def _decoded(data: bytes | bytearray) -> Json:
-    """Empty for `[DONE]`, and for all else that is no object."""
+    """Decode a JSON object. Returns an empty dict for anything else, such as `[DONE]`."""
     try:
         return msgspec.json.decode(data, type=Json)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):

@@ -1,4 +1,4 @@
-"""Makes the window of a history that a request carries, with the library and in a thread."""
+"""Fits a request's history into a window, by running the library's `fit` in a worker thread."""
 
 import asyncio
 import time
@@ -27,34 +27,38 @@ from context_windows import (
 from contextstore import Unavailable
 
 POLICY_S = 5.0
-"""How long the store's policy is used before it is read again."""
+"""How many seconds a policy read from the store is cached."""
 
 BUDGET_MAX = 10_000_000
-"""The largest that the store takes, for a window that must lose nothing."""
+"""The largest token budget that the store accepts. It is used when nothing may be dropped."""
 
 ITEMS_MAX = 10_000
-"""The most messages that a window can have."""
+"""The maximum number of messages in a window."""
 
 _SUMMARIZING = ("summarize", "webhook")
-"""The strategies that only the store can run."""
+"""The strategies that write summaries, which only the store can run."""
 
 _CHAT: Json = {"format": "openai", "cache_marks": False}
 _OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_ratio")
 
 
 class Fitter:
-    """Fits histories by the gateway's policy. Methods raise the gateway's `WindowError`."""
+    """Fits histories into windows with the gateway's policy. Errors of the library are raised as
+    `ApiError`."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._cache = Cache(settings.memory_bytes // 20)
         self._policies = WeakKeyDictionary[Tenant, tuple[Json | None, float]]()
-        """With the time at which each was read."""
+        """Each API key's cached policy, with the monotonic time at which it was read."""
 
     async def named_policy(self, tenant: Tenant | None, *, may_wait: bool = True) -> Json | None:
-        """The operator's policy, or else the store's default one, as the store describes it. While
-        the store is unavailable, it is the one that was read last. Unless the request `may_wait`
-        for the store, it is none before the first read."""
+        """Return the policy set by `--policy`, or else the store's default policy, or None.
+
+        The result is in the format of the store's API. While the store is unavailable, the last
+        policy read is used. If none was read yet and `may_wait` is false, None is returned instead
+        of waiting for the store.
+        """
         if tenant is None or "strategy" in (self._settings.policy or {}):
             return self._settings.policy
         if may_wait and tenant not in self._policies:
@@ -70,8 +74,11 @@ class Fitter:
     async def fit(
         self, history: Sequence[Json], named: Json | None, **given: object
     ) -> FittedWindow[Json]:
-        """The window under a `named_policy`. `given` are arguments of `fit`, which override its
-        settings. Without a `budget` the window has everything."""
+        """Fit `history` with the policy `named`, which comes from `named_policy`.
+
+        `given` are arguments for the library's `fit`, and override the policy's settings. Without a
+        `budget`, the window has no size limit.
+        """
         settings = {name: (named or {}).get(name) for name in _OF_POLICY} | given
         settings["policy"] = chosen_policy(named)
         return await self._fit(history, settings)
@@ -79,8 +86,8 @@ class Fitter:
     async def within(
         self, limits: ModelLimits, messages: list[Json], model: str
     ) -> tuple[list[Json], int]:
-        """The messages of a window with no more images than the room takes, and the number of
-        their images."""
+        """Drop images from a window's messages until they are within `limits.images_max`. Returns
+        the messages and the number of images that remain."""
         if limits.images_max is not None and _count_images(messages) > limits.images_max:
             settings = {"model": model, "images_max": limits.images_max}
             check_files(window := await self._fit(messages, settings))
@@ -97,7 +104,7 @@ class Fitter:
             raise invalid(error.message) from None
 
     def _window(self, history: Sequence[Json], given: Json) -> FittedWindow[Json]:
-        # The gateway knows the limit of its model better than the library's warnings do.
+        # Disable the library's warnings, because the gateway knows the model's limit better.
         own: Json = {
             "model_family": self._settings.model_family,
             "cache": self._cache,
@@ -115,21 +122,25 @@ class Fitter:
 
 
 def chosen_policy(named: Json | None) -> Json:
-    """The strategy for a history that a request carries."""
+    """Convert a policy from the store's format to the `policy` argument of the library's `fit`.
+    Strategies that write summaries are replaced by `auto`."""
     strategy, config = (named["strategy"], named.get("config", {})) if named else ("auto", {})
-    if strategy in _SUMMARIZING:  # The history is not the store's to summarize.
+    # Only the store can summarize, and this history comes from the request.
+    if strategy in _SUMMARIZING:
         options = config.keys() & StrategyConfig.__optional_keys__
         strategy, config = "auto", {name: config[name] for name in options}
     return {"strategy": strategy, "config": config}
 
 
 def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
-    """The room's budget, or the policy's if that is smaller."""
+    """Return the smaller of the model's and the policy's token budgets, or None if neither is
+    set."""
     return min(filter(None, (limits.budget, named and named.get("token_budget"))), default=None)
 
 
 def recorded_settings(model: str, limits: ModelLimits, named: Json | None) -> Json:
-    """For the context of a recorded chat, so that the console shows about the model's window."""
+    """Return the settings for creating a recorded chat in the store. They mirror the gateway's
+    settings, so that the console shows approximately the window that the model received."""
     return {
         "token_budget": min(budget_within(limits, named) or BUDGET_MAX, BUDGET_MAX),
         "policy": chosen_policy(named),

@@ -1,16 +1,17 @@
-"""Knows how much a model takes, and learns it from refusals.
+"""Tracks how much input each model accepts, and learns that from the model server's errors.
 
     limits = await limit_tracker.limits(caller)
     async for piece in limit_tracker.answer(caller, limits, await build(limits), build, call):
         ...
 
-Without a known limit, the model gets everything until its server refuses. After any 400 or 413 it
-is asked again, with less.
+If no limit is known, the model receives the whole history until its server rejects a request. After
+any 400 or 413, the request is retried with a smaller prompt.
 
-What worked is remembered for an hour, but only for that chat. A caller can influence a refusal: the
-server may quote the request, and some texts have more tokens than we count. So a learned limit
-applies only to a request that contains all of the refused one, and would be refused as well.
-Nothing else changes a budget, so that windows keep their beginnings.
+A limit that worked is remembered for an hour, but only for that chat, because a caller can
+influence an error: the server may quote the request, and some texts have more tokens than we count.
+So a learned limit applies only to requests that contain the whole rejected request, and that would
+be rejected too. Nothing else changes a budget, which keeps the start of each window stable for the
+prompt cache.
 """
 
 import logging
@@ -29,67 +30,77 @@ from context_gateway.upstream import Prompt, Upstream
 logger = logging.getLogger(__name__)
 
 ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
-"""The room that a window leaves for the answer. A request's ceiling for it reserves nothing."""
+"""The share of a model's context that is reserved for its answer, and the maximum number of tokens
+reserved. A request's own `max_tokens` does not change this reserve."""
 RETRY_SHARE, BLIND_RETRY_SHARE = 0.95, 0.6
-"""After a refusal the window shrinks to this share of what fits; to the second share of itself if
-the server has not said what fits."""
+"""How much a rejected window shrinks for the retry. If the server stated the sizes, the new window
+is `RETRY_SHARE` of what fits. Otherwise it is `BLIND_RETRY_SHARE` of the rejected window."""
 BLIND_TOKENS_MIN = 1_000
-"""A smaller window was refused for another reason than its size, unless the server says so."""
+"""The smallest window that is retried after an unrecognized error. A smaller window was probably
+not rejected for its size."""
 EXCESS_MAX = 2.0
-"""The largest `ModelLimits.excess` that is learned. One odd text must not shrink a whole chat
-more."""
+"""The largest token ratio (`ModelLimits.excess`) that is remembered, so that one unusual text
+cannot shrink the windows of a whole chat too much."""
 TRIES_MAX = 6
-"""Calls for one request, as long as the server says that the prompt is too long."""
+"""The maximum number of model calls for one request while the server reports an overflow."""
 LEARNED_S, LEARNED_MAX = 3600.0, 10_000
-"""How long a learned limit holds, and for how many chats one is remembered."""
+"""How many seconds a learned limit is remembered, and the maximum number of chats that have one."""
 
 Piece = TypeVar("Piece")
 
 
 class Caller(NamedTuple):
-    """Who asks which model, and in which chat."""
+    """Identifies the API key, model and chat of a request. Learned limits apply to this
+    combination."""
 
     api_key: str
-    """The caller's. The model's server gets it if the gateway has none."""
+    """The caller's API key. It is forwarded to the model server if the gateway has neither a store
+    nor its own key for that server."""
     model: str
     chat: object
-    """JSON that all requests of the chat share: its id, or else its user and its settings."""
+    """A JSON value that is the same for all requests of the chat: the chat's id, or else its user
+    and request settings."""
     history: Sequence[Json] = ()
-    """The messages of a chat that has no id."""
+    """The request's messages, which identify a chat that has no id."""
 
     async def digests(self) -> list[bytes]:
-        """A hash for each beginning of the history. The last one stands for the whole request."""
+        """Return a hash of this caller with each prefix of the history, shortest first. The last
+        hash identifies the whole request."""
         seed = [self.api_key.encode(errors="surrogateescape"), self.model, self.chat]
         return await in_thread_if_large(lambda: prefix_digests(seed, self.history))
 
 
 @dataclass(frozen=True, slots=True)
 class ModelLimits:
-    """What a request to one model may have."""
+    """The limits on tokens and images for a request to one model."""
 
     limit: int | None = None
-    """In the model's tokens, with the answer; None unless its server or the operator names it."""
+    """The model's context length in its own tokens, including the answer. None unless the model
+    server or `--context-tokens` states it."""
     excess: float = 1.0
-    """The model's count for each token of ours."""
+    """The ratio of the model's token count to the gateway's count for the same prompt."""
     budget_max: int | None = None
-    """In our tokens, from a refusal that has named no size."""
+    """An upper bound for the window's budget, in tokens as the gateway counts them. It is guessed
+    after an error that stated no sizes."""
     images_max: int | None = None
 
     @property
     def budget(self) -> int | None:
-        """For a window, in our tokens. None if any size may fit."""
+        """The token budget for a window, as the gateway counts tokens, after reserving room for the
+        answer. None if no limit is known."""
         named = self.limit and int((self.limit - _answer_room(self.limit)) / self.excess)
         return min(filter(None, (named, self.budget_max)), default=None)
 
     @property
     def utmost(self) -> int | None:
-        """The budget that leaves room only for a short answer; None if it is not known."""
+        """The largest possible window budget, which leaves room for only a short answer. None if
+        the model's limit is unknown, or if the budget had to be guessed."""
         is_known = self.limit and not self.budget_max
         return int((self.limit or 0) * RETRY_SHARE / self.excess) if is_known else None
 
     def ceiling(self, wanted: int, window_tokens: int) -> int:
-        """A request's maximum for the answer, lowered to what the window leaves. vLLM refuses a
-        request whose longest answer would not fit."""
+        """Lower the requested output token limit, `wanted`, to the room that the window leaves.
+        vLLM rejects a request if its longest possible answer would not fit."""
         if self.limit is None:
             return wanted
         counted = int(window_tokens * self.excess)
@@ -97,20 +108,22 @@ class ModelLimits:
         return min(wanted, max(least, self.limit - counted * 5 // 4))
 
     def after(self, error: ApiError, refused: Prompt, limit: int | None) -> "ModelLimits | None":
-        """The room for a second try; None if less would not help. `limit` is the newest one."""
+        """Return tighter limits for retrying the prompt `refused` after `error`, or None if a
+        smaller prompt would not help. `limit` is the latest known context length."""
         if isinstance(error, Overflow):
             limits = replace(self, limit=limit)
             if limit and error.prompt_tokens and refused.tokens:
                 excess = error.prompt_tokens / refused.tokens / RETRY_SHARE
                 return replace(limits, excess=max(self.excess, excess))
-            # Either the window or the ceiling is clearly too large for the limit that is new.
+            # A newly learned limit explains the error if the window exceeds its budget, or is so
+            # small that the output token limit must have been the cause.
             budget = limits.budget if limit != self.limit else None
             if budget and not budget / 2 < refused.tokens <= budget:
                 return limits
         elif error.reply is None or error.reply.status not in (400, 413):
             return None
         elif "stream_options" in error.message:
-            return None  # The server does not know this field.
+            return None  # The server rejected this field, not the prompt's size.
         elif (images := images_allowed(error.message)) is not None and images < refused.images:
             return replace(self, images_max=images)
         elif refused.tokens < BLIND_TOKENS_MIN:
@@ -122,21 +135,23 @@ class ModelLimits:
 class _Learned(NamedTuple):
     limits: ModelLimits
     listed_limit: int | None
-    """What the server listed at the time. If that changes, the room no longer holds."""
+    """The context length that the server listed when these limits were learned. If it changes, the
+    learned limits no longer apply."""
     until_s: float
 
 
 class LimitTracker:
-    """The rooms of all models of one server. `tokens_max` is the operator's limit for them."""
+    """Tracks the limits of all models on one server, and retries rejected prompts with less input.
+    `tokens_max` is the upper bound from `--context-tokens`."""
 
     def __init__(self, upstream: Upstream, tokens_max: int | None) -> None:
         self._upstream = upstream
         self._tokens_max = tokens_max
         self._learned: dict[bytes, _Learned] = {}
-        """By the digest of the refused request, the oldest first."""
+        """The learned limits, oldest first, keyed by the hash of the rejected request."""
 
     async def limits(self, caller: Caller) -> ModelLimits:
-        """What is known now about the model, in this caller's chat."""
+        """Return the model's limits for this caller's chat: learned ones, or else the server's."""
         listed, now_s = await self._listed_limit(caller), time.monotonic()
         while self._learned and self._learned[oldest := next(iter(self._learned))].until_s < now_s:
             del self._learned[oldest]
@@ -152,14 +167,17 @@ class LimitTracker:
         rebuild: Callable[[ModelLimits], Awaitable[Prompt]],
         call: Callable[[Prompt], AsyncGenerator[Piece, None]],
     ) -> AsyncGenerator[Piece, None]:
-        """What `call` yields for a prompt that was made for `limits`, or else for a smaller one.
-        If that does not help either, raises the first refusal."""
+        """Call the model with `prompt`, which was built for `limits`, and yield what `call` yields.
+
+        If the server rejects the prompt, `rebuild` makes a smaller one for a retry, and the limits
+        that succeed are remembered. If retrying does not help, the first error is raised.
+        """
         refusals: list[ApiError] = []
         while True:
             async with aclosing(call(prompt)) as answer:
                 try:
                     while (first := await anext(answer, None)) is not None and not first:
-                        yield first  # An empty piece is a sign of life. A refusal may follow.
+                        yield first  # This is only a keep-alive, so an error may still follow.
                 except ApiError as error:
                     refusals.append(error)
                 else:
@@ -176,7 +194,8 @@ class LimitTracker:
     def _smaller_limits(
         self, limits: ModelLimits, refused: Prompt, refusals: list[ApiError]
     ) -> ModelLimits:
-        """The room for the next try. Raises the caller's error if there is none."""
+        """Return the limits for the next retry, or raise the error for the caller to stop
+        retrying."""
         first, last = refusals[0], refusals[-1]
         named = last.limit if isinstance(last, Overflow) else None
         smaller = limits.after(last, refused, self._capped(named or limits.limit))
@@ -213,8 +232,9 @@ async def _smaller_prompt(
     rebuild: Callable[[ModelLimits], Awaitable[Prompt]],
     refusal: ApiError,
 ) -> Prompt:
-    """Raises `refusal` if this room allows no prompt, or only the refused one."""
-    hold(used_bytes())  # The memory for the first window was freed when that was sent.
+    """Rebuild the prompt for tighter `limits`. Raises `refusal`, the server's original error, if no
+    prompt fits them or if the prompt is unchanged."""
+    hold(used_bytes())  # Reserve memory again: it was released when the first window was sent.
     try:
         prompt = await rebuild(limits)
     except ApiError as error:

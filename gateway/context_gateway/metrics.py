@@ -1,4 +1,4 @@
-"""The gateway's metrics for Prometheus. docs/using/gateway.md lists them."""
+"""The gateway's Prometheus metrics, which docs/using/gateway.md describes."""
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 
@@ -40,7 +40,7 @@ class Metrics:
         )
 
     def count_tokens(self, bill: Bill) -> None:
-        """Add the usage of an answer."""
+        """Add the token usage of one model call to the counters."""
         counts = read_usage(bill.usage)
         if bill.is_estimate:
             self.estimates.inc()

@@ -21,17 +21,22 @@ from context_gateway.secret import read_secret
 from context_gateway.settings import Settings
 
 LAST_WRITES_S = 3.0
-"""Time to tell callers that their answers were stopped."""
+"""The extra seconds at shutdown for telling callers that their responses were aborted."""
 SWITCH_INTERVAL_S = 0.0005
-"""Maximum time that a thread holds the interpreter while the event loop waits. A small request
-waits so long at each of its system calls."""
+"""The longest time that a worker thread holds the GIL while the event loop waits. It is short
+because a small request waits this long at each of its system calls."""
 COLLECTED_AFTER = 500_000
-"""New objects between two garbage collections: more than the largest request makes, because a
-collection stalls all callers. Admission collects by bytes."""
+"""The number of new objects that triggers a garbage collection.
+
+It exceeds what the largest request allocates, because a collection stalls all callers. The
+`admission` module triggers collections by freed bytes instead.
+"""
 READ_BUFFER_BYTES = 32 << 10
-"""Of a body that waits for room, aiohttp reads twice as much, and the rest of its last piece."""
+"""The size of aiohttp's read buffer. While a request waits for memory, aiohttp buffers twice this
+much of its body, plus the rest of the last fragment received."""
 IDLE_S = 620.0
-"""Longer than clients and load balancers keep an idle connection."""
+"""How many seconds an idle connection stays open. This is longer than clients and load balancers
+keep theirs, so that they close the connection first."""
 PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
@@ -53,7 +58,7 @@ def _base_url(context: click.Context, option: click.Parameter, url: str) -> str:
 def _policy(
     context: click.Context, option: click.Parameter, text: str | None
 ) -> dict[str, str] | None:
-    from contextstore.policies import policy_named  # Late, so that `--help` stays fast.
+    from contextstore.policies import policy_named  # Imported late to keep `--help` fast.
 
     if not text:
         return None
@@ -169,7 +174,7 @@ def gateway(
         contextstore gateway --upstream http://127.0.0.1:8080 --url http://127.0.0.1:4000
         contextstore gateway --upstream http://127.0.0.1:11434 --context-tokens 4096
     """
-    # `contextstore --help` loads this module.
+    # These imports are slow, and `contextstore --help` loads this module.
     import uvloop
     from aiohttp import web
 
@@ -189,18 +194,19 @@ def gateway(
         options["drain_s"] = 0
     own_tls, store_tls = _own_tls(tls_cert_file, tls_key_file), _store_tls(ca_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s gateway: %(message)s")
-    logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # Its warnings quote users' files.
+    logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # pypdf's warnings quote users' files.
     options["secret"] = _secret(secret_file) if options["url"] else b""
     settings = Settings(upstream_api_key=upstream_api_key, store_tls=store_tls, **options)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    gc.freeze()  # Modules stay, so a collection would scan them for nothing.
+    gc.freeze()  # Loaded modules are never freed, so collections need not scan them.
     gc.set_threshold(COLLECTED_AFTER)
     if exit_with_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, daemon=True).start()
     address = f"{'https' if own_tls else 'http'}://{settings.host}:{settings.port}/v1"
 
     def announce(text: str) -> None:
-        bound = re.search(r"https?://\S+:\d+", text)  # With port 0, only aiohttp knows it.
+        # With port 0, only aiohttp knows the real port.
+        bound = re.search(r"https?://\S+:\d+", text)
         click.echo(f"Gateway: {f'{bound[0]}/v1' if bound else address}", err=True)
 
     try:
@@ -256,7 +262,7 @@ def _store_tls(authorities: Path | None) -> ssl.SSLContext:
 
 
 def _stop_at_end_of_stdin() -> None:
-    """The process that has started this one has ended."""
+    """Shut the gateway down when stdin closes, which means that the parent process has exited."""
     while os.read(sys.stdin.fileno(), 1024):
         pass
     os.kill(os.getpid(), signal.SIGTERM)

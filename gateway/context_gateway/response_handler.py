@@ -1,12 +1,13 @@
-"""Makes one response: gets its window, asks the model, and stores the answer.
+"""Handles one Responses API request: gets its window, calls the model, and stores the response.
 
-    async with aclosing(ResponseHandler(services, tenant, api_key, request, names).events()) as
-    batches:
+    handler = ResponseHandler(services, tenant, api_key, request, names, attempt)
+    async with aclosing(handler.events()) as batches:
         async for events in batches:
             ...
 
-Invariants: the first event comes with the first chunk or comment of the model's server, so an
-earlier failure has an HTTP status. The last event comes when the response is stored.
+Invariants: the first event is not yielded until the model server sends its first chunk or
+keep-alive, so an earlier failure can still set the HTTP status. The last event is yielded only
+after the response is stored.
 """
 
 import asyncio
@@ -47,13 +48,17 @@ from context_windows import FittedWindow, model_profile
 from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
 
 UNANSWERED_RETENTION = "1d"
-"""For a new chain until its first response, in case this gateway dies."""
+"""How long the store keeps a new chat that has no response yet. This cleans up if the gateway
+crashes. The first response removes the expiry."""
 PURGE_TIMEOUT_S = 5.0
 
 
 class ResponseHandler:
-    """One request for a response. `tenant` is None without a store, and `names` are those of
-    `chat_names`. Methods raise `ApiError`, and the errors of the store."""
+    """Handles one Responses API request, from finding its history to storing the model's output.
+
+    `tenant` is None without a store, and `names` is the result of `chat_names`. Methods raise
+    `ApiError` and the errors of the store's client.
+    """
 
     def __init__(
         self,
@@ -65,28 +70,30 @@ class ResponseHandler:
         attempt: Attempt,
     ) -> None:
         self.response: Json = {}
-        """As the last event has it."""
+        """The API's response object, as of the latest event. It is final when `events` ends."""
         self._services, self._settings, self._tenant = services, services.settings, tenant
         self._request, self._names = request, names
         self._caller = Caller(api_key, request.model, [names, request.settings()], request.items)
         self._attempt = attempt if request.is_stored else Attempt()
         self._limits = ModelLimits()
         self._named: Json | None = None
-        """The `named_policy`."""
+        """The window policy for this request, from `Fitter.named_policy`."""
         self._stored: tuple[Chain, writes.Opened] | None = None
         self._tools: list[Json] | None = None
         self._tokens = self._left_out_tokens = 0
-        """Of the last window. Only the library says how much it has left out."""
+        """The size of the last window in tokens, and the tokens of history left out of it. The
+        second number is known only for windows that the library built."""
 
     async def count_tokens(self) -> int:
-        """The size of the window that the model would get."""
+        """Return the number of tokens in the window that the model would receive."""
         place = await find_place(self._tenant, self._request, self._names)
         self._request = await with_loaded_tools(self._request, place)
         await self._learn_model(place)
         return (await self._fitted(place)).used_tokens
 
     async def events(self) -> AsyncGenerator[list[Json], None]:
-        """The events of the response, as many at once as there are; none for a sign of life."""
+        """Generate the response, and yield its stream events in batches as they become available.
+        An empty batch is a keep-alive."""
         started_s, request = time.monotonic(), self._request
         place = await find_place(self._tenant, request, self._names, may_assume=request.is_stored)
         self._request = request = await with_loaded_tools(request, place)
@@ -105,7 +112,9 @@ class ResponseHandler:
                 output, events = Output(group, request.tools, request.model), self._begin(group)
                 async with aclosing(self._answer(place, prompt)) as answer:
                     async for chunks in answer:
-                        if events:  # From now on the call costs tokens, however it ends.
+                        # The model has started, so report its token usage even if the request
+                        # fails.
+                        if events:
                             on_failure.callback(lambda: self._report(self._bill(output)))
                         yield events + [event for chunk in chunks for event in output.feed(chunk)]
                         events = []
@@ -115,9 +124,9 @@ class ResponseHandler:
                 self._record(output)
                 on_failure.pop_all()
         except (ApiError, InvalidRequest, TooLarge) as error:
-            # After other failures the input stays, and the retry finds it.
+            # Erase the input of an invalid request. After other failures it stays for the retry.
             if error.status in (400, 413, 422) and self._stored:
-                with suppress(NotFound, Deleted):  # A new chain may be purged by now.
+                with suppress(NotFound, Deleted):  # A new chat may already have been purged.
                     await erase_refused(*self._stored)
             raise
         except (NotFound, Deleted) as error:
@@ -130,7 +139,7 @@ class ResponseHandler:
         yield [*events, {"type": f"response.{ended['status']}", "response": self.response}]
 
     async def _earlier_response(self, place: Place) -> Json | None:
-        """The response to an earlier attempt of this request."""
+        """Return the stored response if this request repeats an earlier one, and otherwise None."""
         if self._tenant is None or not self._request.is_stored:
             return None
         self._attempt = self._attempt.at(self._tenant, self._request, place)
@@ -140,7 +149,8 @@ class ResponseHandler:
 
     async def _learn_model(self, place: Place) -> None:
         if self._request.conversation or self._request.body.previous_response_id:
-            # With a view, other callers may use the same chain.
+            # A chat with a view may be shared by other callers, so its id must not key learned
+            # limits.
             own_id = place.chain.id if place.chain and not place.view else random_text()
             self._caller = self._caller._replace(chat=own_id, history=())
         if model_profile(self._settings.model_family or self._request.model).rules.tools:
@@ -153,34 +163,36 @@ class ResponseHandler:
         return min(budget or BUDGET_MAX, BUDGET_MAX)
 
     def _window_settings(self) -> Json:
-        """As arguments of `AsyncStore.context`."""
+        """Return the request's window settings, as keyword arguments for `AsyncStore.context`."""
         request = self._request
         settings: Json = {
             "model": request.model,
             "instructions": request.body.instructions or None,
             "tools": self._tools,
-            "budget": self._budget(
-                replace(self._limits, excess=1)
-            ),  # The store corrects its counts.
+            # Ignore the learned token ratio, because the store calibrates its own counts.
+            "budget": self._budget(replace(self._limits, excess=1)),
         }
         if self._settings.model_family:
             settings["model_family"] = self._settings.model_family
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
-        """Returns whether the chain begins with this response."""
+        """Store the request's new items, creating the chat if necessary. Returns whether this
+        response is the first of a new chat or fork."""
         assert self._tenant is not None
         chain, is_new = await writes.writable_chain(self._tenant, place, self._attempt)
         settings = self._window_settings()
         if is_new:
-            if not self._attempt.key:  # With a key, a retry may be using the chain.
+            # With an idempotency key, a retry may be using the same chat, so it must not be purged.
+            if not self._attempt.key:
                 on_failure.push_async_callback(_purge, chain)
             first = {
                 "default_metadata": self._request.chat_metadata(),
                 "retention": UNANSWERED_RETENTION,
             }
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
-            own |= {"instructions": None, "tools": None}  # They must not outlive their response.
+            # Instructions and tools belong to one response, and must not outlive it.
+            own |= {"instructions": None, "tools": None}
             fields = own | first | self._settings.policy_field()
             await writes.configure(chain, fields, key=self._attempt.nonce())
         if place.view is not None:
@@ -194,7 +206,8 @@ class ResponseHandler:
         return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow[Json]:
-        """The window from the library, for a request that stores nothing or has a view."""
+        """Build the window with the library instead of the store. This is needed if the request
+        stores nothing, or if its stored chat may contain other callers' messages."""
         request, items = self._request, place.items
         if not request.names_stored:
             items = envelopes_first(request.items)
@@ -204,7 +217,7 @@ class ResponseHandler:
             if earlier.has_more and request.truncation == "disabled":
                 raise Overflow(f'More than {ITEMS_MAX} items need truncation "auto".', None)
             items = [item for _, item in earlier.items] + items
-            hold(used_bytes())  # For the copies that fitting makes.
+            hold(used_bytes())  # Reserve memory for the copies that fitting makes.
         own = {"instructions": request.body.instructions, "tools": self._tools}
         given: Json = {name: value for name, value in own.items() if value}
         given |= {"model": request.model, "budget": self._budget(self._limits)}
@@ -230,7 +243,7 @@ class ResponseHandler:
     async def _prompt(self, window: AnyWindow) -> Prompt:
         request, limits = self._request, self._limits
         check_window(request, window, limits.limit)
-        # The operator sets a limit for a server that would cut the input in silence.
+        # `--context-tokens` is set for servers that truncate silently, so enforce it here.
         if window.used_tokens > (self._settings.context_tokens or BUDGET_MAX):
             raise Overflow('Send less, or use truncation "auto".', limits.limit)
         within = self._services.fitter.within
@@ -252,14 +265,14 @@ class ResponseHandler:
         try:
             window = await read(None)
             if growth > 1:
-                # The store takes the median of three reports.
+                # Report the count twice, because the store uses the median of three reports.
                 counted = {"input_tokens": int(window.used_tokens * limits.excess)}
                 for _ in range(2):
                     await chain.context.report_usage(counted, window)
                 window = await read(None)
             if window.used_tokens > (budget := self._budget(limits)):
                 window = await read(budget)
-        except InvalidRequest:  # The caller then gets the server's own refusal.
+        except InvalidRequest:  # The caller then receives the model server's original error.
             raise Overflow("Shorten the instructions or the tools.", limits.limit) from None
         self._stored = chain, replace(opened, window=window).without_text()
         return await self._prompt(window)
@@ -278,7 +291,7 @@ class ResponseHandler:
         return [{"type": kind, "response": self.response} for kind in kinds]
 
     def _ended(self, output: Output) -> Json:
-        """The response as its record has it."""
+        """Return the response object with its final status and usage, but without output items."""
         usage = output.usage and output.usage.as_response()
         ending: Json = {"status": "completed", "completed_at": int(time.time())}
         if reason := output.incomplete_reason:
@@ -320,11 +333,11 @@ class ResponseHandler:
             raise retries.answered_twice() from None
 
     def _record(self, output: Output) -> None:
-        """Count an answer that has ended. Record its history if that has `store: false` and the
-        operator wants it."""
+        """Account for a finished response's token usage. With `--record-all`, also record the chat
+        of a request that has `store: false`."""
         request, bill = self._request, self._bill(output)
         if self._stored:
-            if bill.is_estimate:  # Otherwise the record has the usage.
+            if bill.is_estimate:  # Exact usage was already stored with the response.
                 self._report(bill)
         elif self._tenant is None or not self._settings.record_all or request.names_stored:
             self._report(bill)
@@ -336,7 +349,7 @@ class ResponseHandler:
             self._services.recorder.record(self._tenant, chat)
 
     def _bill(self, output: Output) -> Bill:
-        """Also adds it to the metrics, so call it once."""
+        """Return the model call's token usage and add it to the metrics. Call this only once."""
         bill = bill_for(output.answer, self._request.model, self._tokens, self._left_out_tokens)
         self._services.metrics.count_tokens(bill)
         return bill
@@ -347,7 +360,7 @@ class ResponseHandler:
 
 
 async def _purge(chain: Chain) -> None:
-    """No caller has got an id of this chain that it could use."""
-    with suppress(ContextStoreError, TimeoutError):  # Its retention ends it later.
+    """Delete a new chat whose first response failed. No caller has a usable id for the chat."""
+    with suppress(ContextStoreError, TimeoutError):  # If this fails, the chat expires later anyway.
         async with asyncio.timeout(PURGE_TIMEOUT_S):
             await chain.context.delete(purge=True)

@@ -1,4 +1,4 @@
-"""Reads or creates the secret with which a gateway makes ids from users' text.
+"""Reads or creates the secret that the gateway uses to derive ids from users' text.
 
 An erased message keeps its id. If that id were a plain hash, anyone who can read the store could
 confirm guesses of the erased text. The secret is never sent to the store or to a caller.
@@ -17,8 +17,8 @@ SECRET_BYTES_MIN = 16
 
 
 def read_secret(file: Path) -> bytes:
-    """The content of the file, which is created if it is missing. Raises `OSError`, and
-    `ValueError` if the secret is too short."""
+    """Return the secret in `file`, creating the file with a random secret if it is missing. Raises
+    `OSError` if the file is inaccessible, and `ValueError` if the secret is too short."""
     if not file.exists():
         _create(file)
     if len(secret := file.read_bytes().strip()) < SECRET_BYTES_MIN:

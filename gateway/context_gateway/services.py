@@ -1,4 +1,4 @@
-"""The parts of a running gateway, which its requests share."""
+"""Starts and stops the long-lived components that all requests of a gateway share."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -20,8 +20,9 @@ from context_gateway.upstream import Upstream
 class Services:
     settings: Settings
     tenants: Tenants | None
+    """The store clients of the API keys, or None if the gateway has no store."""
     store_check: StoreCheck | None
-    """Both are None without a store."""
+    """The health check of the store, or None if the gateway has no store."""
     upstream: Upstream
     limit_tracker: LimitTracker
     fitter: Fitter

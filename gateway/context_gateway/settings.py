@@ -1,4 +1,4 @@
-"""What the operator of a gateway decides."""
+"""The gateway's configuration."""
 
 import ssl
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from context_gateway.protocol.requests import Truncation
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """`process.gateway` explains each as an option."""
+    """The gateway's configuration. `contextstore gateway --help` describes the matching options."""
 
     upstream: str
     upstream_api_key: str = field(repr=False)
@@ -18,14 +18,15 @@ class Settings:
     upstream_timeout_s: float
     url: str | None
     secret: bytes = field(repr=False)
-    """For the ids that are made from text. Empty without a store."""
+    """The key for hashing users' text into ids. Empty if the gateway has no store."""
     store_tls: ssl.SSLContext
     host: str
     port: int
     context_tokens: int | None
     model_family: str | None
     policy: Json | None
-    """As the store's API takes it: with a `strategy`, or with the `ref` of a stored policy."""
+    """The `--policy` option in the format of the store's API: an object with either a `strategy` or
+    the `ref` of a stored policy. None if the option is not set."""
     truncation: Truncation
     allow_open: bool
     record_all: bool
@@ -34,9 +35,11 @@ class Settings:
 
     @property
     def passes_keys(self) -> bool:
-        """Whether a caller's key is one of the model's server."""
+        """Whether callers' API keys are forwarded to the model server. They are if the gateway has
+        neither a store nor its own key for that server."""
         return not (self.url or self.upstream_api_key or self.upstream_key_file)
 
     def policy_field(self) -> Json:
-        """For the body that creates a context."""
+        """Return the `policy` field for a request that creates a stored chat, or an empty dict if
+        no policy is configured."""
         return {"policy": self.policy} if self.policy else {}

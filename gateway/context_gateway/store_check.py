@@ -1,4 +1,4 @@
-"""Checks now and then that the gateway can open a connection to its store."""
+"""Periodically checks that the gateway can connect to its store."""
 
 import asyncio
 import logging
@@ -12,22 +12,24 @@ logger = logging.getLogger(__name__)
 
 CHECK_S, AGAIN_S, TIMEOUT_S = 10.0, 1.0, 3.0
 FAILURES_MAX = 3
-"""Fewer in a row may be the restart of a node."""
+"""The number of consecutive failed checks before a problem is reported. Fewer failures may just
+mean that a node is restarting."""
 
 
 class StoreCheck:
-    """`urls` are those of the nodes, separated by commas. One of them must respond."""
+    """A periodic health check of the store. `urls` lists the nodes, separated by commas, and the
+    check passes if any node responds."""
 
     def __init__(self, urls: str, tls: ssl.SSLContext, metrics: Metrics) -> None:
         self.problem: str | None = None
-        """Why the last checks have failed."""
+        """A description of why the store is unreachable, or None if it is healthy."""
         self._urls = [url.strip().rstrip("/") for url in urls.split(",")]
         self._tls = tls
         metrics.store_up.set_function(lambda: self.problem is None)
 
     async def keep_checking(self) -> None:
-        """Runs until cancelled."""
-        # An open connection would keep working after a change of the certificates.
+        """Check the store periodically and update `problem`, until the task is cancelled."""
+        # Connect afresh each time: an open connection would hide a problem with new certificates.
         connector = aiohttp.TCPConnector(ssl=self._tls, force_close=True)
         timeout, failures = aiohttp.ClientTimeout(total=TIMEOUT_S), 0
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:

@@ -1,4 +1,4 @@
-"""TLS contexts that follow their files, so that new certificates need no restart."""
+"""TLS contexts that reload their files, so that new certificates take effect without a restart."""
 
 import logging
 import os
@@ -11,14 +11,18 @@ logger = logging.getLogger(__name__)
 
 
 class FollowingContext(ssl.SSLContext):
-    """Hands each new connection to a context of the present files. Invalid files never replace
-    valid ones. A context cannot forget an authority, so each change makes a new one."""
+    """An SSL context that reloads its certificate files for the next connection when they change.
+
+    If the new files are invalid, the last valid ones stay in use. Each reload creates a new inner
+    context, because a context cannot remove a certificate authority that it has loaded.
+    """
 
     def __new__(cls, protocol: int, *_: object) -> "FollowingContext":
         return super().__new__(cls, protocol)
 
     def __init__(self, _protocol: int, load: Callable[[], ssl.SSLContext], *paths: Path) -> None:
-        """`load` reads `paths`. Raises its `OSError`."""
+        """Create the first inner context by calling `load`, which reads the files in `paths`. An
+        `OSError` from `load` is propagated."""
         self._load, self._paths = load, paths
         self._seen = self._fingerprints()
         self._present = load()
@@ -41,19 +45,23 @@ class FollowingContext(ssl.SSLContext):
 
 
 def serving(certificate: Path, key: Path) -> ssl.SSLContext:
-    """The context of the gateway's own port. Raises `OSError` for invalid PEM files."""
+    """Return the TLS context for the gateway's HTTPS port. Raises `OSError` for invalid PEM."""
 
     def load() -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        context.load_cert_chain(certificate, key, password="")  # It must not ask on the terminal.
+        # The empty password stops OpenSSL from prompting on the terminal.
+        context.load_cert_chain(certificate, key, password="")
         return context
 
     return FollowingContext(ssl.PROTOCOL_TLS_SERVER, load, certificate, key)
 
 
 def trusting(authorities: Path | None) -> ssl.SSLContext:
-    """The context for the store. Without a file it trusts the text of `CONTEXTSTORE_CA_CERT`, or
-    else the authorities of the system. Raises `OSError` for invalid PEM."""
+    """Return the TLS context for connections to the store.
+
+    It trusts the certificate authorities in the file `authorities`, or else the PEM text in
+    `CONTEXTSTORE_CA_CERT`, or else the system's authorities. Raises `OSError` for invalid PEM.
+    """
     if authorities is None:
         text = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
         return ssl.create_default_context(cadata=text.encode("ascii", "ignore").decode() or None)

@@ -1,4 +1,4 @@
-"""Calls the model's server, and reads how many tokens its models take."""
+"""The HTTP client for the model server: calls models, and reads their context lengths."""
 
 import asyncio
 import logging
@@ -27,7 +27,7 @@ CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
 PIECE_BYTES, SENT_PIECE_BYTES = 8 << 10, 256 << 10
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
-"""No more is read of an error, and of the list of models."""
+"""The maximum number of bytes read from an error response, and from the list of models."""
 
 NO_LIMIT = (
     "The model's server names no limit, so it gets whole chats until it refuses one. Ollama never"
@@ -39,7 +39,8 @@ _HOP_HEADERS = frozenset(
     | {"content-length", "content-encoding", "accept-encoding", "date", "server"}
     | {"authorization", "proxy-authorization", "api-key", "x-api-key", "cookie", "set-cookie"}
 )
-"""They belong to one connection (RFC 9110 §7.6.1), or are credentials, and are not passed on."""
+"""The headers that are not forwarded in either direction, because they apply to a single connection
+(RFC 9110 §7.6.1) or contain credentials."""
 
 _decode_chunk = msgspec.json.Decoder(Json).decode
 
@@ -49,8 +50,11 @@ class _Models(msgspec.Struct):
 
 
 class Prompt:
-    """A request to the model, which can be sent once. Raises `ApiError` if there is no memory for
-    it. `tokens` is the size of its window by our count, or 0 if it has none."""
+    """An encoded request body for the model server, which can be sent only once.
+
+    `tokens` is the window's size as the gateway counts it, or 0 if the request was not fitted. The
+    constructor raises `ApiError` if there is not enough memory for the body.
+    """
 
     def __init__(self, body: Json, tokens: int = 0, images: int = 0) -> None:
         self.tokens, self.images = tokens, images
@@ -59,7 +63,7 @@ class Prompt:
         hold(self.size_bytes)
 
     async def pieces(self) -> AsyncIterator[bytes]:
-        """Its JSON. After the last piece, the memory for the request's window is free."""
+        """Yield the JSON body in fragments, and then release the memory reserved for the window."""
         for start in range(0, self.size_bytes, SENT_PIECE_BYTES):
             yield self._json[start : start + SENT_PIECE_BYTES]
         self._json = b""
@@ -67,11 +71,12 @@ class Prompt:
 
 
 class Upstream:
-    """A server of Chat Completions. Its errors become `ApiError`, and never show its key."""
+    """The client for the model server, which speaks Chat Completions. Failures are raised as
+    `ApiError`, and never reveal the gateway's key for that server."""
 
     def __init__(self, settings: Settings, metrics: Metrics) -> None:
         self.problem: str | None = None
-        """Why the last check has failed."""
+        """Why the last health check failed, or None if it passed."""
         self._url, self._timeout_s = settings.upstream, settings.upstream_timeout_s
         self._key_file = settings.upstream_key_file
         self._api_key = settings.upstream_api_key
@@ -80,32 +85,35 @@ class Upstream:
         self._passes_keys = settings.passes_keys
         self._warns_of_no_limit = settings.context_tokens is None
         self._listed_s = -CHECK_S
-        """When the server last gave its models."""
+        """The monotonic time at which the list of models was last fetched."""
         self._backlog = asyncio.Lock()
         self._responses = WeakSet[aiohttp.ClientResponse]()
         self._http = aiohttp.ClientSession(
             proxy=_find_proxy(self._url),
             connector=aiohttp.TCPConnector(limit=0),
-            cookie_jar=aiohttp.DummyCookieJar(),  # One caller's cookie would reach all others.
+            # Keep no cookies, or one caller's cookie would be sent for all other callers.
+            cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(
                 connect=CONNECT_TIMEOUT_S, sock_read=settings.upstream_timeout_s
             ),
         )
 
     async def close(self) -> None:
-        """Running and later calls end with an `ApiError` that asks for a retry."""
+        """Close all connections. Running and later calls fail with an `ApiError` that asks the
+        caller to retry."""
         for response in list(self._responses):
             response.close()
         await self._http.close()
 
     async def keep_checking(self) -> None:
-        """Read the list of models now and then. Runs until cancelled."""
+        """Refresh the health status and the list of models periodically, until cancelled."""
         while True:
             await asyncio.sleep(CHECK_S)
             await self.check()
 
     async def check(self, api_key: str = "") -> None:
-        """Renew `problem`, and the limits."""
+        """Fetch the list of models to refresh `problem` and the models' limits. Logs any change in
+        the server's health."""
         before = self.problem
         with suppress(ApiError):
             await self.models(api_key)
@@ -113,7 +121,8 @@ class Upstream:
             logger.warning(self.problem or "The model's server answers again.")
 
     async def models(self, api_key: str = "") -> list[Json]:
-        """The server's models. A server without that route has none. `api_key` is the caller's."""
+        """Fetch the server's list of models, which is empty if the server has no such route.
+        `api_key` is the caller's key."""
         timeout = aiohttp.ClientTimeout(total=CHECK_TIMEOUT_S)
         self._read_key()
         try:
@@ -124,7 +133,8 @@ class Upstream:
                     body = await _beginning(response, MODELS_BYTES_MAX) if response.ok else b"{}"
                 self._models = msgspec.json.decode(body, type=_Models).data or []
         except ApiError as error:
-            self.problem = None if error.status == 401 else error.message  # It wants callers' keys.
+            # A 401 is not a health problem: the server just expects a caller's key.
+            self.problem = None if error.status == 401 else error.message
             self._metrics.upstream_up.set(self.problem is None)
             raise
         self.problem, self._listed_s = None, time.monotonic()
@@ -133,27 +143,35 @@ class Upstream:
         return self._models
 
     def _warn_of_no_limit(self) -> None:
-        """Once, when the server lists models but the limit of none. It may start after us."""
+        """Log a warning, once, if the server lists models but no context length for any of them.
+        This runs after every check, because the server may start later than the gateway."""
         limits = (listed_limit(self._models, model.get("id", "")) for model in self._models)
         if self._warns_of_no_limit and self._models and not any(limits):
             self._warns_of_no_limit = False
             logger.warning(NO_LIMIT)
 
     async def limit(self, model: str, api_key: str = "") -> int | None:
-        """The tokens that a model takes with its answer, if the server lists them."""
-        # The server may have started since, or show its models only to callers with a key.
+        """Return a model's context length in tokens, including the answer, or None if not
+        listed."""
+        # Fetch the list again: the server may have recovered, or may list its models only for
+        # callers with a key.
         if self.problem or (api_key and time.monotonic() > self._listed_s + 2 * CHECK_S):
             await self.check(api_key)
         return listed_limit(self._models, model)
 
     @property
     def is_llama_server(self) -> bool:
-        """Its streams always end with their counts of tokens, in `timings`."""
+        """Whether the model server is llama-server, whose streams always end with token counts in
+        `timings`."""
         return any(model.get("owned_by") == "llamacpp" for model in self._models)
 
     async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
-        """The chunks of a streamed answer, as many at once as have arrived; none for a comment.
-        Closing the generator cancels the call. Raises `Overflow` and other `ApiError`."""
+        """Call the model, and yield the decoded chunks of its stream in batches as they arrive.
+
+        An empty batch means that the server sent a keep-alive comment. Closing the generator
+        cancels the call. Raises `Overflow` if the prompt is too long, and `ApiError` for other
+        failures.
+        """
         outcome = "cancelled"
         try:
             with self._translated():
@@ -175,8 +193,11 @@ class Upstream:
     async def relay(
         self, api_key: str, headers: Mapping[str, str], prompt: Prompt
     ) -> AsyncGenerator[Reply, None]:
-        """The response to a caller's own request, in the pieces in which it arrives. Otherwise as
-        `complete`."""
+        """Call the model with the caller's `headers`, and yield the raw response in fragments.
+
+        Closing the generator cancels the call. Raises `Overflow` if the prompt is too long, and
+        `ApiError` for other failures.
+        """
         outcome, is_first = "cancelled", True
         try:
             with self._translated():
@@ -216,7 +237,8 @@ class Upstream:
                 ("Authorization", f"Bearer {api_key}"),
             ]
         url = f"{self._url}/{path}"
-        async with asyncio.timeout(self._timeout_s):  # The server may not even read the request.
+        # aiohttp's read timeout does not cover a server that never reads the request.
+        async with asyncio.timeout(self._timeout_s):
             response = await self._http.request(method, url, allow_redirects=False, **options)
         async with response:
             self._responses.add(response)
@@ -224,7 +246,8 @@ class Upstream:
 
     def _read_key(self) -> None:
         if self._key_file is not None:
-            with suppress(OSError, UnicodeDecodeError):  # The server's refusal reports it.
+            # Keep the previous key. If it is wrong, the server's error reports that.
+            with suppress(OSError, UnicodeDecodeError):
                 self._api_key = "".join(self._key_file.read_text("ascii").split())
 
     async def _chunks(self, response: aiohttp.ClientResponse) -> AsyncIterator[list[Json]]:
@@ -250,7 +273,8 @@ class Upstream:
                 yield chunks
 
     async def _pieces(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-        """Answers that come faster than they are read take turns, and so stall no others."""
+        """Yield a response body in fragments. Responses that arrive faster than the gateway
+        processes them take turns, so that they do not stall other requests."""
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) == PIECE_BYTES:
                 async with self._backlog:
@@ -271,7 +295,7 @@ class Upstream:
     def _error(self, status: int, body: Any, retry_after: str = "") -> ApiError:
         if status in (401, 403) and self._passes_keys:
             return ApiError(401, "invalid_api_key", "The model's server refuses your API key.")
-        if status in (401, 403):  # The body may quote a part of the key.
+        if status in (401, 403):  # Hide the body, which may quote part of the gateway's key.
             text = "The model's server refuses the gateway's key. Give the gateway the right one."
             return upstream_failed(text)
         if status != 429 and (overflow := as_overflow(body)):
@@ -288,7 +312,8 @@ class Upstream:
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
-        """The texts of these errors are left out, as they may have the server's address."""
+        """Convert network and decoding errors to `ApiError`. The original messages of network
+        errors are omitted, because they may contain the model server's address."""
         try:
             yield
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
@@ -311,14 +336,15 @@ class Upstream:
 
 
 def _find_proxy(url: str) -> str | None:
-    """The proxy of `HTTPS_PROXY` or `HTTP_PROXY`. It cannot reach a server on this machine."""
+    """Return the proxy for `url` from `HTTPS_PROXY` or `HTTP_PROXY`, or None. A server on this
+    machine is always called directly, because a proxy could not reach it."""
     parts = urlsplit(url)
     is_local = parts.hostname in ("localhost", "127.0.0.1", "::1")
     return None if is_local or proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
 def _outcome(error: ApiError) -> str:
-    """The label of a failed call, for the metrics."""
+    """Return the `outcome` label in the metrics for a model call that failed with `error`."""
     if isinstance(error, Overflow):
         return "overflow"
     return "failed" if error.status >= 500 else "refused"
@@ -336,7 +362,8 @@ def _passed_on(headers: Mapping[str, str]) -> list[tuple[str, str]]:
 
 
 def _overflow_in_stream(first: bytes) -> Overflow | None:
-    """vLLM and LiteLLM may begin a stream before they find that the prompt is too long."""
+    """Return the "prompt too long" error at the start of a stream, or None. vLLM and LiteLLM may
+    respond with status 200 before they detect that error."""
     if not first.startswith(b'data: {"error"'):
         return None
     try:

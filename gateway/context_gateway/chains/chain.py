@@ -1,4 +1,4 @@
-"""Reads the messages of one context as responses and items."""
+"""Reads the messages of a stored chat as the responses and items of the Responses API."""
 
 import asyncio
 from datetime import UTC, datetime
@@ -18,49 +18,55 @@ from contextstore import ContextInfo, NotFound, Window
 
 RECORD_PART = "data-response"
 ALL_ITEMS = 10**6
-"""As a limit for items: more than fit into the memory of a request."""
+"""A `limit` that means "all items": more items than fit into the memory of one request."""
 
 
 class View(msgspec.Struct, frozen=True):
-    """What the caller of a response has sent, if its chain was found by equal messages.
+    """The part of a stored chat that one caller may read, namely the messages that the caller sent.
 
-    Other callers may have written the rest of that chain: earlier messages, the system prompt, and
-    the ids and the reasoning of the equal messages. None of that is shown or given to the model.
+    A view is needed when a chat was found by matching text instead of by id. Other callers may have
+    written the rest: earlier messages, the system prompt, and the ids and reasoning of the matching
+    messages. None of that is shown to this caller or sent to the model.
     """
 
     prompt: list[Json]
-    """The system messages at the beginning of the caller's history."""
+    """The system messages at the start of the caller's history. They replace the stored ones."""
     after_seq: int
+    """The sequence number of the last stored message before the caller's history, or 0."""
     equal_seq: int
-    """The messages in (`after_seq`, `equal_seq`] have the same essence as the caller's. The later
-    ones are the caller's own."""
+    """The sequence number of the last stored message that matched the caller's history. Messages in
+    (`after_seq`, `equal_seq`] only match the caller's; later ones were written by this caller."""
 
 
 class Record(msgspec.Struct, frozen=True):
-    """What a response is beside its messages. It has none of their text, so that erasing a message
-    is enough."""
+    """The data of a response other than its input and output items, stored as its last message.
+
+    A record contains none of the items' text, so erasing an item's message removes that text.
+    """
 
     response: Json
-    """Without `output`."""
+    """The response object of the API, with an empty `output`."""
     parent_seq: int
-    """The message before its input; 0 for none."""
+    """The sequence number of the message before the response's input, or 0 if there is none."""
     input_seq: int
-    """The last message before its output."""
+    """The sequence number of the last message before the response's output."""
     outputs: dict[str, str]
-    """By id, the `output_digest` of each item."""
+    """Maps the id of each output item to a hash of its content (`output_digest`)."""
     sent_items: int
-    """The number of items that the client sent."""
+    """The number of input items in the client's request."""
     waits_for_results: bool
     may_have_tools: bool = True
-    """False if no item before it has loaded tools."""
+    """Whether an earlier item in the chat may have loaded additional tools. If false, the search
+    for such tools stops at this response."""
     request: str = ""
-    """The `Attempt.body` of its request."""
+    """A hash of the request (`Attempt.body`), by which a retry is recognized."""
     fingerprint: str = ""
-    """That of its last item, if its request had the whole history."""
+    """The fingerprint (running hash) of the last output item, if the request contained its whole
+    history. Otherwise an empty string."""
     view: View | None = None
 
     def as_message(self) -> Json:
-        # The store searches a part, except its `metadata`.
+        # The store indexes a part for search, except for its `metadata`.
         part = {"type": RECORD_PART, "metadata": msgspec.to_builtins(self)}
         message: Json = {"id": self.response["id"], "role": "assistant", "parts": [part]}
         if usage := self.response.get("usage"):
@@ -68,26 +74,29 @@ class Record(msgspec.Struct, frozen=True):
         if self.fingerprint:
             message["metadata"] = {FINGERPRINT: self.fingerprint}
         if self.view is not None:
-            # The window was not the store's, so the usage must not correct the store's counts. It
-            # never does for a message that says when it was written.
+            # The store did not build this window, so it must not calibrate its token counts with
+            # this usage. It never calibrates with a message that has `inserted_at`.
             message["inserted_at"] = datetime.now(UTC).isoformat()
         return message
 
 
 class Stored(NamedTuple):
+    """A stored response: its `Record`, and the sequence number of the message that contains it."""
+
     seq: int
     record: Record
 
 
 class Listed(NamedTuple):
-    """Items in the order of the request, each with its seq."""
+    """A page of items in the requested order, each paired with its sequence number."""
 
     items: list[tuple[int, Json]]
     has_more: bool
 
 
 class Chain:
-    """A context as one tenant sees it. Methods raise the errors of the store's client."""
+    """Reads one stored chat (a context of the store) with the permissions of one API key. Methods
+    raise the errors of the store's client."""
 
     def __init__(self, tenant: Tenant, chain_id: str) -> None:
         self.id = chain_id
@@ -118,40 +127,45 @@ class Chain:
             return False
 
     async def metadata(self) -> Json:
-        """Empty if there is no such context."""
+        """Return the chat's metadata, or an empty dict if the chat does not exist."""
         try:
             return dict((await self.get())["metadata"])
         except NotFound:
             return {}
 
     async def forks(self) -> list[ContextInfo]:
-        """The chains that began at a response of this conversation."""
+        """Return the chats that were forked from this conversation to continue one of its
+        responses."""
         wanted = {"forked_from": self.tenant.prefix + self.id}
         found = self.tenant.store.list(metadata=wanted, status="any")
-        # Clients can give a conversation these fields too, but only with strings.
+        # A client can set the same metadata keys on a conversation, but only with string values.
         return [each async for each in found if type(each.metadata.get("forked_at_seq")) is int]
 
     async def message(self, message_id: str, **query: Any) -> Json | None:
-        """None if there is no such context or message."""
+        """Return the stored message with this id, or None if the chat or message does not exist."""
         try:
             return await self.get(f"/messages/by-id/{quote(message_id, safe='')}", **query)
         except NotFound:
             return None
 
     async def response(self, response_id: str) -> Stored | None:
-        """None if it never existed, or is deleted."""
+        """Return the stored response with this id, or None if it never existed or was deleted."""
         return stored_response(await self.message(response_id))
 
     async def item(self, item_id: str) -> tuple[int, Json] | None:
-        """With its seq. None if it never existed, or is deleted."""
+        """Return an item's sequence number and the item, or None if it never existed or was
+        deleted."""
         found = await self.message(item_id, format=FORMAT)
         if not (found and found["messages"]):
             return None
         return found["seq"], without_fingerprint(found["messages"][0])
 
     async def newest(self) -> Json | None:
-        """The end of a conversation: its last message that is no input of an unfinished response.
-        It may be on another branch than the active one, which follows the newest input."""
+        """Return a conversation's last message, ignoring the input of unfinished responses, or
+        None.
+
+        The message may not be on the store's active branch, which follows the newest input.
+        """
         before: int | None = None
         while True:
             page = await self.context.page(
@@ -174,8 +188,12 @@ class Chain:
         is_descending: bool = False,
         is_visible: bool = False,
     ) -> Listed:
-        """Up to `limit` items in (`low_seq`, `high_seq`] of the branch that has `head_seq`, the
-        oldest first unless `is_descending`. `is_visible` leaves out hidden ones."""
+        """Return up to `limit` items with sequence numbers in (`low_seq`, `high_seq`], from the
+        branch that contains the message `head_seq`.
+
+        The oldest item comes first unless `is_descending` is set. `is_visible` skips items that are
+        hidden from the model.
+        """
         found: list[tuple[int, Json]] = []
         cursor: int | None = high_seq + 1 if is_descending else low_seq
         while cursor is not None and len(found) <= limit and low_seq < high_seq:
@@ -196,8 +214,11 @@ class Chain:
     async def history(
         self, view: View | None, head_seq: int, limit: int, *, is_visible: bool = False
     ) -> Listed:
-        """The newest `limit` items up to `head_seq` that a caller with this view may get, the
-        oldest first. The items of the view's prompt have the seq 0."""
+        """Return the newest `limit` items up to the message `head_seq`, oldest first.
+
+        With a `view`, the result is restricted to what that caller may read, and starts with the
+        caller's system messages, which get the sequence number 0.
+        """
         low_seq = view.after_seq if view else 0
         found = await self.items(
             low_seq, head_seq, head_seq, limit, is_descending=True, is_visible=is_visible
@@ -210,22 +231,26 @@ class Chain:
         return Listed(rows, found.has_more)
 
     async def viewed_input(self, record: Record) -> list[Json]:
-        """The whole input of a response that has a view. The equal items get ids of their own,
-        because the stored ones would lead to another caller's responses."""
+        """Return all input items of a response whose chat was found by matching text (see `View`).
+
+        The matching items get new ids, because their stored ids would give access to another
+        caller's responses.
+        """
         view, group = record.view, group_of(record.response["id"])
         assert view is not None and group is not None
         own, items = Group(self.id, group.nonce, INPUT), []
         found = await self.history(view, record.input_seq, ALL_ITEMS)
         for at, (seq, item) in enumerate(found.items):
             if seq <= view.equal_seq:
-                # By its seq, an item keeps its id if an earlier one is erased.
+                # Derive the id from `seq`, so that it stays the same if an earlier item is erased.
                 number = len(view.prompt) + seq if seq else at
                 item = {**item, "id": own.item_id(item["type"], number)}
             items.append(item)
         return items
 
     async def loaded_tools(self, view: View | None, head_seq: int) -> list[Any]:
-        """The tools that the items of a `history` have loaded, the oldest first."""
+        """Return the additional tools that the items up to the message `head_seq` have loaded,
+        oldest first. With a `view`, only the items that the caller may read count."""
         found: list[Any] = []
         cursor: int | None = head_seq + 1
         while cursor is not None:
@@ -245,7 +270,7 @@ class Chain:
         return found
 
     async def has_lost(self, window: Window) -> bool:
-        """Whether the window lacks something because it was too large."""
+        """Whether the store removed anything from the window to keep it within a size limit."""
         if not window.body["rewritten_version"]:
             return False
         explained = await self.context.window("parts", at_version=window.version, explain=True)
@@ -253,16 +278,17 @@ class Chain:
         return any(each.get("reason") in reasons for each in explained.explanation)
 
     async def whole(self, stored: Stored) -> Json:
-        """A response with the items of its output that are not erased."""
+        """Return the complete response object, with the output items that have not been erased."""
         count = len(stored.record.outputs)
         found = await self.items(stored.seq - 1 - count, stored.seq - 1, stored.seq, count)
-        by_id = {item["id"]: item for _, item in found.items}  # An envelope may have moved.
+        # Look items up by id, because `envelopes_first` may have changed their stored order.
+        by_id = {item["id"]: item for _, item in found.items}
         output = [as_listed(by_id[name]) for name in stored.record.outputs if name in by_id]
         return {**stored.record.response, "output": output}
 
 
 def stored_response(message: Json | None) -> Stored | None:
-    """None unless the message is a record."""
+    """Decode a message that contains a response's `Record`. Returns None for any other message."""
     match message:
         case {"seq": int(seq), "parts": [{"type": str(kind), "metadata": fields}]} if (
             kind == RECORD_PART

@@ -1,4 +1,4 @@
-"""Deletes conversations, responses and items for good, with what no route would reach then."""
+"""Permanently deletes conversations, responses and items, and any data left unreachable by that."""
 
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
@@ -10,15 +10,16 @@ from contextstore import NotFound
 
 
 async def delete_conversation(chain: Chain) -> None:
-    """Purge it with the chains that continue its responses. They come first, so that a request
-    that has failed there can be repeated."""
+    """Permanently delete a conversation, and the forks that continue its responses. The forks are
+    deleted first, so that the request can be retried if it fails partway."""
     await _purge_forks(chain)
     await chain.context.delete(purge=True)
-    await _purge_forks(chain)  # Another request may have made one since.
+    await _purge_forks(chain)  # Another request may have created a fork in the meantime.
 
 
 async def delete_item(chain: Chain, seq: int) -> None:
-    """Erase an item of a conversation; with its last item, also the unanswered questions."""
+    """Permanently erase the conversation item with the sequence number `seq`. If it is the only
+    item left, also erase the input of requests that never got a response."""
     newest = await chain.newest()
     head_seq = newest["seq"] if newest else 0
     if not (await chain.items(0, head_seq, head_seq, 1)).has_more:
@@ -30,23 +31,30 @@ async def delete_item(chain: Chain, seq: int) -> None:
 
 
 async def erase_refused(chain: Chain, opened: Opened) -> None:
-    """Erase the input of a refused request, unless an equal request has a response to it."""
+    """Erase the stored input of a rejected request, unless an identical request has already stored
+    a response to that input."""
     head_seq = opened.input_seq
     async with chain.turn:
         await _forget_instructions(chain)
         if (await chain.get("/messages", through=head_seq, limit=1))["head_seq"] == head_seq:
             found = await chain.items(opened.parent_seq, head_seq, head_seq, len(opened.items))
-            for seq, _ in reversed(found.items):  # `commit` checks the last.
+            # Erase the last item first, because that is the one that `commit` checks.
+            for seq, _ in reversed(found.items):
                 await chain.context.erase_message(seq)
 
 
 async def delete_response(chain: Chain, stored: Stored) -> None:
-    """Erase its input, its output and its record; with the last response of a chain, all of it. A
-    conversation keeps its items. The record goes last, so the request can be repeated."""
+    """Permanently erase a response with its input and output.
+
+    Deleting the only response of a stored chat deletes the whole chat. In a conversation, the input
+    and output items are kept. The response's record is erased last, so that the request can be
+    retried if it fails partway.
+    """
     record, first_output = stored.record, stored.seq - len(stored.record.outputs)
     seqs: list[int] = []
     if "conversation" not in record.response:
-        async with chain.turn:  # This gateway commits no child between the check and the purge.
+        # The lock stops this gateway from storing a response between the check and the purge.
+        async with chain.turn:
             if not await _has_other_response(chain, stored):
                 return await chain.context.delete(purge=True)
         seqs = [*range(first_output, stored.seq)]
@@ -64,8 +72,11 @@ async def _purge_forks(chain: Chain) -> None:
 
 
 async def _forget_instructions(chain: Chain) -> None:
-    """The store keeps the settings of the last call, so a call without instructions and tools
-    removes them. The other settings stay, or the window would shrink."""
+    """Remove the last request's instructions and tools from the stored chat.
+
+    The store keeps the settings of the last window read, so reading a window without instructions
+    and tools removes them. The other settings are repeated, or the window would shrink.
+    """
     info = await chain.get()
     kept = {name: info.get(name) for name in ("model", "model_family")}
     context = chain.tenant.store.context(
@@ -75,19 +86,20 @@ async def _forget_instructions(chain: Chain) -> None:
 
 
 async def _erase_with_copies(chain: Chain, seqs: Sequence[int]) -> None:
-    """Erase messages of a chain, and their copies in its forks. The forks come first, so that a
-    request that has failed there can be repeated."""
+    """Erase messages from a stored chat and from its forks. The forks come first, so that the
+    request can be retried if it fails partway."""
     await _erase_in_forks(chain, seqs)
     erased = [await chain.context.erase_message(seq) for seq in seqs]
     if any(each.forks or not each.forks_complete for each in erased):
-        await _erase_in_forks(chain, seqs)  # Another request may have made one since.
+        # Another request may have created a fork in the meantime.
+        await _erase_in_forks(chain, seqs)
 
 
 async def _erase_in_forks(chain: Chain, seqs: Sequence[int]) -> None:
     for fork in await chain.forks():
         for seq in seqs:
             if seq <= fork.metadata["forked_at_seq"]:
-                with suppress(NotFound):  # The fork is purged, or has another branch.
+                with suppress(NotFound):  # The fork was purged, or copied a different branch.
                     await chain.tenant.store.context(fork.id).erase_message(seq)
 
 
@@ -96,14 +108,14 @@ async def _has_other_response(chain: Chain, stored: Stored) -> bool:
     async with aclosing(messages):
         async for message in messages:
             other = stored_response(message)
-            # A fork also has copies of its conversation's records.
+            # Ignore the responses that a fork has copied from its conversation.
             if other and other.seq != stored.seq and "conversation" not in other.record.response:
                 return True
     return False
 
 
 async def _shares_input(chain: Chain, stored: Stored, first_output: int) -> bool:
-    """Whether an equal request has another response to the same messages."""
+    """Whether an identical request has stored another response to the same input messages."""
     page = await chain.get("/messages", through=stored.seq, from_seq=first_output, limit=1)
     for seq in page["siblings"].get(str(first_output), ()):
         if seq != first_output:

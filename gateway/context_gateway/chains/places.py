@@ -1,8 +1,8 @@
-"""Finds where a request goes on: its chain, the message that it follows, and its new items.
+"""Finds where a Responses API request continues: the stored chat, parent message and new items.
 
-A request names its place by `conversation`, by `previous_response_id`, by an item of
-`/responses/compact`, or by sending a whole history that has the output of an earlier response, with
-or without its ids.
+A request identifies that position by `conversation`, by `previous_response_id`, by an item from
+`/responses/compact`, or by sending a whole history that contains the output of an earlier response,
+with or without its ids.
 """
 
 from collections import defaultdict
@@ -40,51 +40,62 @@ from context_gateway.protocol.requests import Request
 from contextstore import NotFound
 
 ANCHORS_MAX = 4
-"""Number of earlier responses that are looked up for one history."""
+"""The maximum number of earlier responses that are looked up by the ids in one history."""
 
 Digests = Callable[[int], str]
-"""Gives the hash of so many first items of a request."""
+"""A function that returns the keyed hash of the first n input items of a request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
+    """Where a request continues a stored chat: the chat, the parent message and the new items."""
+
     chain: Chain | None
-    """None at the beginning of a new one."""
+    """The stored chat that the request continues, or None if the request starts a new chat."""
     parent_seq: int
+    """The sequence number of the stored message that the new items follow, or 0 for none."""
     items: list[Json]
-    """Those that are not stored yet, without references."""
+    """The input items that are not stored yet. `find_place` replaces references with their
+    items."""
     digest: str
-    """Of the input as it was sent."""
+    """A keyed hash of the request's input, as the client sent it."""
     needs_fork: bool = False
-    """The parent is in a conversation, which this request must not change."""
+    """Whether the response must be stored in a copy of the chat, because the parent message belongs
+    to a conversation that this request must not change."""
     assumed: Known | None = None
-    """The parent was not looked up, as it is the response of this. It may be deleted by now."""
+    """The cache entry from which the parent response was taken, if the store was not asked. That
+    response may have been deleted since, so the writer must verify it."""
     may_have_tools: bool = False
-    """Whether stored items may have loaded tools."""
+    """Whether items that are already stored may have loaded additional tools."""
     metadata: Json = field(default_factory=dict)
-    """The fields that the request adds to an existing chat."""
+    """The metadata fields that the request adds to an existing chat."""
     view: View | None = None
-    """Set if other callers may have written to the chain. Its window is then the library's."""
+    """The part of the chat that this caller may read, if other callers may have written to it. In
+    that case the gateway builds the window with the library, instead of asking the store."""
     carried: "Carried | None" = None
-    """Set if the next request may find this response by the text of its history."""
+    """The request's hashed history, if the next request should be able to find this response by
+    matching text instead of by id."""
 
 
 class Carried(NamedTuple):
-    """The history that a request carries, and how it lies in its chain."""
+    """The hashed history that a request contains, and how it lines up with its stored chat."""
 
     history: History
     fingerprint: str
-    """That of its last item."""
+    """The fingerprint (running hash) of the history's last item."""
     is_whole: bool
-    """Whether it is known to begin where the chain does."""
+    """Whether the history is known to start at the beginning of the stored chat."""
 
 
 async def find_place(
     tenant: Tenant | None, request: Request, names: Json, *, may_assume: bool = False
 ) -> Place:
-    """`names` are those of `chat_names`. Raises `ApiError` if the request names something that this
-    tenant does not have, or a chat of another user. With `may_assume`, the caller checks
-    `Place.assumed`."""
+    """Find the stored chat and parent message that a request continues, and its new items.
+
+    `names` is the result of `chat_names`. `may_assume` allows taking the previous response from a
+    cache, in which case the caller must verify `Place.assumed`. Raises `ApiError` if the request
+    refers to something that this API key cannot access, or to another user's chat.
+    """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
         return Place(None, 0, envelopes_first(request.items), random_text())
@@ -93,7 +104,8 @@ async def find_place(
     if request.names_stored:
         place = await _named_place(tenant, request, may_assume=may_assume)
     else:
-        # The store erases and recalls by any field of the metadata.
+        # The store can erase and recall chats by any metadata field, so only requests with equal
+        # metadata may match each other.
         hasher = tenant.hasher.scoped([request.chat_metadata(), names.get("session")])
         place = await _place_of_history(tenant, request, hasher)
     user, missing = request.user, place.metadata
@@ -110,7 +122,8 @@ async def find_place(
 
 
 async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) -> Place:
-    """For a request that names something stored. Its items still have their references."""
+    """Find where a request continues if it refers to stored data, such as a conversation or a
+    previous response. References in the returned items are not resolved yet."""
     previous, items = request.body.previous_response_id, request.items
     seed = request.conversation or previous or ""
     digests = await _digests(tenant, seed, items)
@@ -136,14 +149,16 @@ async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) ->
 
 
 async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) -> Place:
-    """For a request that carries its history: by the ids in it, or else by its text."""
+    """Find where a request continues if it contains its whole history: by the ids in the history,
+    or else by matching its text."""
     items = request.items
     digests = await _digests(tenant, "", items)
     history = await in_thread_if_large(lambda: History(hasher, envelopes_first(items)))
     place = Place(None, 0, items, digests(len(items)))
     anchor = await _find_anchor(tenant, items, digests, request.user)
     start = len(items) - len(anchor[2]) if anchor else 0
-    # A client that drops ids still sends those of calls, so later answers may be stored too.
+    # A client that drops item ids still sends tool call ids. Answers after the last id may
+    # therefore be stored too, and can only be found by their text.
     if not anchor or start < max(history.answer_ends, default=0):
         match = await find_match(tenant, "conv_", history, request.user)
         if match and match.earlier_messages > start:
@@ -158,7 +173,7 @@ async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) ->
 
 
 def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Place:
-    """The place after a response whose id the caller has."""
+    """Return the position directly after a stored response that the caller identified by id."""
     record = stored.record
     needs_fork, has_tools = "conversation" in record.response, record.may_have_tools
     return Place(
@@ -167,12 +182,12 @@ def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Plac
 
 
 def _after_match(match: Match, digest: str) -> Place:
-    """The place after the stored messages that are equal to the beginning of a history."""
+    """Return the position after the stored messages that match the start of a request's history."""
     history, origin = match.history, match.alignment.origin
-    # The question belongs to its response, also if it is stored from an earlier try.
+    # Store the new question as this response's input, even if an earlier attempt has stored it.
     count = match.earlier_messages
     parent_seq, after_seq = match.seq_at(count - 1), 0
-    if origin:  # Either message may have a newer copy on another branch.
+    if origin:  # Either message may have a newer copy on another branch, so take the lower bound.
         first = next(filter(history.is_compared, range(count)))
         after_seq = min(match.seqs[origin], match.seq_at(first) - 1)
     place = Place(
@@ -189,13 +204,15 @@ def _after_match(match: Match, digest: str) -> Place:
 
 
 def _carrying(place: Place, history: History, before: str, start: int, *, is_whole: bool) -> Place:
-    """The place, with the items of the history from `start` on and their fingerprints."""
+    """Return `place` with the history's items from index `start` on as its new items, each tagged
+    with its fingerprint. `before` is the fingerprint of the preceding item."""
     items, last = history.with_fingerprints(before, start)
     return replace(place, items=items, carried=Carried(history, last, is_whole))
 
 
 async def _in_new_chain(chain: Chain, place: Place) -> Place:
-    """The same input, for a chain of its own."""
+    """Return a position that starts a new chat, with the caller's earlier and new items as
+    input."""
     earlier = await chain.history(place.view, place.parent_seq, ALL_ITEMS, is_visible=True)
     new = map(without_fingerprint, place.items)
     return Place(None, 0, [*(item for _, item in earlier.items), *new], place.digest)
@@ -207,7 +224,8 @@ async def _digests(tenant: Tenant, seed: str, items: Sequence[Json]) -> Digests:
 
 
 async def with_loaded_tools(request: Request, place: Place) -> Request:
-    """The request, with the tools that the stored items and the new ones have loaded."""
+    """Return the request with the additional tools that its chat's stored and new items have
+    loaded."""
     loaded = loaded_tools(place.items)
     if place.chain is not None and place.may_have_tools:
         loaded[:0] = await place.chain.loaded_tools(place.view, place.parent_seq)
@@ -215,8 +233,9 @@ async def with_loaded_tools(request: Request, place: Place) -> Request:
 
 
 async def resolved(tenant: Tenant, items: Sequence[Json], user: str | None) -> list[Json]:
-    """The items with the stored ones in place of references, for a chat of this user. Raises
-    `ApiError`."""
+    """Return the items with each `item_reference` replaced by the stored item, and without
+    compaction items. Raises `ApiError` if an item is missing, or is in a chat of someone other than
+    `user`."""
     groups = [group_of(item["id"]) for item in items if user and item["type"] == REFERENCE]
     for name in {group.chain for group in groups if group is not None}:
         if are_different(user, user_of(await Chain(tenant, name).metadata())):
@@ -226,14 +245,15 @@ async def resolved(tenant: Tenant, items: Sequence[Json], user: str | None) -> l
 
 
 async def find_conversation(tenant: Tenant, name: str, param: str | None = None) -> Chain:
-    """Raises `ApiError` if there is none."""
+    """Return the conversation with the id `name`. Raises `ApiError` if it does not exist."""
     return (await describe_conversation(tenant, name, param))[0]
 
 
 async def describe_conversation(
     tenant: Tenant, name: str, param: str | None = None
 ) -> tuple[Chain, Json]:
-    """With the store's description of its context. Raises `ApiError` if there is none."""
+    """Return the conversation with the id `name`, and the store's description of its context.
+    Raises `ApiError` if it does not exist."""
     try:
         if is_chain(name):
             chain = Chain(tenant, name)
@@ -258,8 +278,11 @@ def previous_not_found(response_id: str) -> ApiError:
 
 
 def _is_findable(info: Json) -> bool:
-    """Whether other callers can continue this context by equal messages. The id of each response
-    has that of its context, which therefore must not work as the id of a conversation."""
+    """Whether other callers can continue this stored chat by sending equal messages.
+
+    Such a chat's id must not work as a conversation id. Every response id contains the chat's id,
+    so one caller could otherwise read the messages of the others.
+    """
     fields = info["metadata"].items()
     return any(name.startswith(TURN_PREFIX) and value is True for name, value in fields)
 
@@ -271,7 +294,8 @@ async def _find_previous(tenant: Tenant, response_id: str) -> tuple[Chain, Store
 
 
 def _without_repeats(newest: Json | None, items: list[Json], digests: Digests) -> list[Json]:
-    """With each result of a tool, the AI SDK sends the question and the earlier results again."""
+    """Drop the input items that a conversation already contains. With each tool result, the AI SDK
+    sends the question and the earlier tool results again."""
     stored = stored_response(newest)
     if stored is None or not stored.record.waits_for_results:
         return items
@@ -286,8 +310,12 @@ def _without_repeats(newest: Json | None, items: list[Json], digests: Digests) -
 async def _find_anchor(
     tenant: Tenant, items: list[Json], digests: Digests, user: str | None
 ) -> tuple[Chain, Stored, list[Json]] | None:
-    """The last response of a history up to which nothing was changed, and the items after it. None
-    if its chat is another user's."""
+    """Use the ids in a history to find the last stored response up to which the history is
+    unchanged.
+
+    Returns the stored chat, that response, and the items after it. Returns None if there is no such
+    response, or if it belongs to another user.
+    """
     positions: defaultdict[Group, list[int]] = defaultdict(list)
     for position, item in enumerate(items):
         if item["type"] == COMPACTION:
@@ -309,7 +337,8 @@ async def _find_anchor(
 
 
 def _response_of(item: Json) -> Group | None:
-    """The response that has the item in its output. Clients may drop the `id` of a call."""
+    """Return the id group of the response that generated this item, or None if no response did. A
+    tool call is also recognized by its `call_id`, because clients may drop its `id`."""
     group = group_of(item.get("id")) or (
         group_of(item.get("call_id")) if item["type"] in CALLS else None
     )

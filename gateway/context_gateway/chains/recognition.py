@@ -1,9 +1,9 @@
-"""Finds the stored chat that a history without ids continues.
+"""Finds the stored chat that a history continues, by matching text instead of ids.
 
-A context's metadata only names candidates. A chat is continued as far as its messages are equal to
-those of the history, which their fingerprints prove (`protocol.recognition`). Callers who name no
-user and send equal messages cannot be told apart, so a match never gives the right to read the
-other messages of that context (`chain.View`).
+A search of the chats' metadata only yields candidates. Fingerprints (running hashes, see
+`protocol.recognition`) then prove how many messages are equal, and the chat is continued from
+there. Callers who name no user and send equal messages cannot be told apart, so a match never
+grants access to the chat's other messages (see `chain.View`).
 """
 
 from collections.abc import Sequence
@@ -19,33 +19,37 @@ from context_gateway.protocol.histories import text_of
 from context_gateway.protocol.recognition import FINGERPRINT, Alignment, History
 
 CANDIDATES_MAX = 16
-"""The number of contexts with an equal turn that are compared, the most recently used first."""
+"""The maximum number of stored chats that one lookup compares, most recently used first."""
 PAGE_SIZES = (8, 64, 256, 256)
-"""The newest messages of a candidate are read in such pages, until they match."""
+"""The sizes of the successive pages in which a candidate chat's messages are read, newest first,
+until they match the history."""
 CONVINCING_ANSWERS = 4
-"""A match with so many answers ends the search even if it lacks the last one, as after an edit."""
+"""The number of matching model answers that ends the search even if the history's last answer does
+not match, as happens after an edit."""
 
 
 class Match(NamedTuple):
-    """A stored chat that has the first messages of a history."""
+    """A stored chat that contains the first messages of a request's history."""
 
     chain: Chain
     metadata: Json
     history: History
     alignment: Alignment
     seqs: dict[str, int]
-    """By fingerprint, the newest messages of the context."""
+    """Maps the fingerprints of the chat's newest messages to their sequence numbers."""
     is_at_end: bool
-    """Whether nothing is stored after the last equal answer."""
+    """Whether the last matching model answer is also the last message of the stored chat."""
 
     @property
     def earlier_messages(self) -> int:
-        """The number of equal messages, without the new question."""
+        """The number of matching messages, not counting any after the history's last model
+        answer."""
         return min(self.alignment.messages, self.history.answer_ends[-1])
 
     @property
     def rank(self) -> tuple[int, bool, int]:
-        """Of several chats with equal messages, one that nobody has continued yet is the best."""
+        """The sort key for matches; higher is better. Among chats with equally many matching
+        messages, a chat that nobody has continued yet wins."""
         return self.earlier_messages, self.is_at_end, self.alignment.messages
 
     @property
@@ -58,28 +62,30 @@ class Match(NamedTuple):
         return self.is_at_end and self.alignment.answers == len(self.history.answer_ends)
 
     def seq_at(self, position: int) -> int:
-        """The seq of a message of the history that is stored."""
+        """Return the sequence number of the stored message that matches the history at
+        `position`."""
         return self.seqs[self.alignment.fingerprints[position]]
 
 
 @dataclass(slots=True)
 class _Newest:
-    """The newest messages of a context, on all branches."""
+    """The newest messages read so far from a candidate chat, across all its branches."""
 
     last_seq: int = 0
     seqs: dict[str, int] = field(default_factory=dict)
-    """By fingerprint."""
+    """Maps each message's fingerprint to its sequence number."""
     questions: dict[int, str] = field(default_factory=dict)
-    """By seq, the texts of the user's messages on the first page."""
+    """The text of each user message on the newest page, keyed by sequence number."""
 
     def add(self, messages: list[Json]) -> None:
-        """Add a page with older messages than those so far."""
+        """Add a page of messages that are older than all messages added so far."""
         if messages and not self.last_seq:
             self.last_seq = messages[-1]["seq"]
             asked = (each for each in messages if each["role"] == "user")
             self.questions = {each["seq"]: text_of({"content": each["parts"]}) for each in asked}
         for message in reversed(messages):
-            # A recorded message has it as its id. The record of a response repeats the last one.
+            # In a recorded chat, a message's id is its fingerprint. The record of a response
+            # repeats the fingerprint of its last item.
             if fingerprint := message["metadata"].get(FINGERPRINT) or message.get("id"):
                 self.seqs.setdefault(fingerprint, message["seq"])
 
@@ -87,7 +93,8 @@ class _Newest:
 async def find_match(
     tenant: Tenant, id_prefix: str, history: History, user: str | None
 ) -> Match | None:
-    """The best match among this user's contexts whose ids begin with `id_prefix`."""
+    """Return the stored chat that best matches `history`, or None. Only chats of `user` whose ids
+    start with `id_prefix` are searched."""
     tried, best = set[str](), None
     for wanted in history.lookups():
         page = await tenant.store.list_page(
@@ -105,15 +112,15 @@ async def find_match(
 
 
 async def remember_turns(chain: Chain, history: History, *, is_whole: bool) -> None:
-    """Let the next request find this context by the newest turns of its history. `is_whole`: the
-    history begins where the stored chat does."""
+    """Index the history's newest turns in the stored chat's metadata, so that the next request
+    finds the chat. `is_whole` is true if the history starts at the beginning of the stored chat."""
     if patch := history.metadata_patch((await chain.get())["metadata"], is_whole=is_whole):
         await chain.tenant.store.request("PATCH", f"{chain.path}/metadata", {"metadata": patch})
 
 
 async def _match(chain: Chain, metadata: Json, history: History) -> Match | None:
     newest, before_seq, best = _Newest(), None, None
-    # An app that sends its last turns may send many, and all of them are compared.
+    # Add pages for a long history: if an app sends only its last turns, all of them are compared.
     for size in *PAGE_SIZES, *PAGE_SIZES[-1:] * (len(history.messages) // PAGE_SIZES[-1]):
         with briefly():
             page = await chain.context.page(
@@ -121,7 +128,7 @@ async def _match(chain: Chain, metadata: Json, history: History) -> Match | None
             )
             newest.add(page.messages)
         best = await in_thread_if_large(lambda: _best_match(chain, metadata, history, newest))
-        # In a chat that repeats itself, the first page may hide a better match.
+        # In a repetitive chat, an imperfect match on the first page may hide a better, older one.
         is_enough = best and (best.is_perfect if before_seq is None else best.is_convincing)
         if is_enough or (before_seq := page.previous) is None:
             break
@@ -136,7 +143,8 @@ def _best_match(chain: Chain, metadata: Json, history: History, newest: _Newest)
         answer_end = history.answer_ends[alignment.answers - 1]
         answer_seq = newest.seqs.get(alignment.fingerprints[answer_end - 1], 0)
         is_at_end = answer_seq == newest.last_seq
-        # One equal turn may be a greeting. Then the chats must not go on with different questions.
+        # A single matching turn may be just a greeting. It counts only if the stored chat ends
+        # there, or continues with the same question.
         has_equal_question = alignment.messages > answer_end or _is_part_of(
             history.messages[answer_end : answer_end + 1], newest.questions.get(answer_seq + 1, "")
         )
@@ -152,5 +160,6 @@ def _better(first: Match | None, second: Match | None) -> Match | None:
 
 
 def _is_part_of(questions: Sequence[Json], stored: str) -> bool:
-    """Apps add the text of a file to the newest question, and leave it out in later requests."""
+    """Whether the `stored` text contains the text of one of the `questions`. Equality is too
+    strict, because apps add a file's text to the newest question and omit it in later requests."""
     return any(text and text in stored for text in map(text_of, questions))

@@ -1,11 +1,13 @@
-"""Records the chats of apps that send their history with each request, each as one context.
+"""Records chats in the store for apps that send their whole history with each request.
 
-The id of a recorded message is its fingerprint (`protocol.recognition`), so it is stored only once,
-and an edit or another try begins a branch after the last equal message. A request without an
-earlier answer, such as one for a title, is not recorded.
+The id of a recorded message is its fingerprint (a running hash, see `protocol.recognition`). So
+each message is stored only once, and an edit or a regenerated answer starts a branch after the last
+matching message. A request with no earlier model answer, such as a request for a chat title, is not
+recorded.
 
-Recording follows the answer, and never fails it. What was missed comes with the next request.
-The usage of an answer that is not stored is reported by itself, so the store counts each call once.
+Recording runs after the response and never makes it fail. Anything missed is recorded with the next
+request. If an answer is not stored, its token usage is reported separately, so that the store
+counts each model call exactly once.
 """
 
 import asyncio
@@ -34,51 +36,58 @@ from contextstore import Conflict, ContextStoreError, NotFound
 logger = logging.getLogger(__name__)
 
 MODEL_CHARS_MAX = 200
-"""The longest name of a model that the store takes."""
+"""The longest model name that the store accepts."""
 
 CALL = "gateway:call"
-"""In the metadata of a recorded answer: a random text for the call that gave it."""
+"""The metadata key for a random id of the model call that generated a recorded answer."""
 
 CLOSE_S = 5.0
-"""How long the last recordings may take when the gateway stops."""
+"""How many seconds the gateway waits at shutdown for recordings, and then for usage reports."""
 
 WRITERS_MAX = 4
-"""Number of one key's recordings that call the store at once. A burst would overload a node."""
+"""The maximum number of recordings per API key that write to the store at the same time. An
+unlimited burst would overload a node."""
 
 REPORTS_MAX = 1_000
-"""Number of reports of usage that may wait for the store."""
+"""The maximum number of usage reports that may be waiting for the store."""
 
 
 class Chat(NamedTuple):
-    """A request's history and its new answer."""
+    """A chat to record: the history from a request, and the model's new answer."""
 
     messages: Sequence[Json]
     answer: Sequence[Json]
     format: str
     bill: Bill
     names: Json
-    """The `user` and the `session`, as far as the request names them."""
+    """The chat's metadata from `chat_names`: the `user` and `session`, if the request names
+    them."""
     settings: Json
-    """Members of the PUT that creates its context."""
+    """The fields for the PUT request that creates the chat in the store."""
 
 
 class Recorder:
-    """Owns the recordings in progress. Those of one API key hold at most `bytes_max`, unless there
-    is only one. The rest of the key's memory stays free for requests while the store is away."""
+    """Runs the background tasks that record chats and report token usage to the store.
+
+    The recordings of one API key may hold at most `bytes_max` of memory, although a single
+    recording may be larger. This keeps memory free for the key's requests while the store is
+    unreachable.
+    """
 
     def __init__(self, metrics: Metrics, bytes_max: int) -> None:
         self._metrics, self._bytes_max = metrics, bytes_max
         self._tasks: set[asyncio.Task[None]] = set()
         self._reports: set[asyncio.Task[None]] = set()
         self._held = Counter[str]()
-        """The bytes of the recordings, by the id of their key."""
+        """The memory in bytes that unfinished recordings hold, by API key id."""
         self._writers = WeakValueDictionary[str, asyncio.Semaphore]()
-        """By the id of a key."""
+        """The semaphores that limit concurrent writes to the store, by API key id."""
         self._running: dict[str, asyncio.Event] = {}
-        """By the newest turn and answers of a recording in progress, the event of its end."""
+        """Events that are set when a running recording ends, keyed by the hashes of its newest turn
+        and of its last two answers. Later recordings of the same chat wait for them."""
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
-        """Begin to record the chat of the running request."""
+        """Start recording the current request's chat in the background."""
         key_id, size_bytes = tenant.key.id, used_bytes()
         if self._held[key_id] and self._held[key_id] + size_bytes > self._bytes_max:
             self.report(tenant, chat.bill)
@@ -94,7 +103,8 @@ class Recorder:
         keep_memory_for(task)
 
     def report(self, tenant: Tenant, bill: Bill) -> None:
-        """Begin to report the usage of an answer that is not stored."""
+        """Report to the store, in the background, the token usage of an answer that is not
+        stored."""
         if len(self._reports) >= REPORTS_MAX:
             logger.warning("Usage was not reported: too many reports are waiting for the store.")
         else:
@@ -102,7 +112,8 @@ class Recorder:
             task.add_done_callback(self._reports.remove)
 
     async def close(self) -> None:
-        for tasks in self._tasks, self._reports:  # A recording may end with a report.
+        # Recordings go first, because a recording may start a usage report.
+        for tasks in self._tasks, self._reports:
             _, late = await asyncio.wait(tasks, timeout=CLOSE_S) if tasks else ((), set())
             for task in late:
                 task.cancel()
@@ -114,7 +125,8 @@ class Recorder:
         if len(answered.answer_ends) < 2:
             self.report(tenant, chat.bill)
             return self._metrics.recordings.labels("skipped").inc()
-        # The previous turn of this chat, or another try with the same answer, may still be running.
+        # Wait for any running recording of this chat's previous turn, or of a retry with the same
+        # answer.
         turns, pairs = answered.turn_fields(2), answered.answer_pairs()
         earlier = [self._running[name] for name in (*turns, *pairs) if name in self._running]
         own, ended = (turns[-1], pairs[-1]), asyncio.Event()
@@ -154,8 +166,12 @@ async def _report(tenant: Tenant, bill: Bill) -> None:
 
 
 async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match | None, int]:
-    """The stored chat that a history continues, and the position from which it was compared. Some
-    apps send their first question or turn, and after a gap their last turns."""
+    """Return the stored chat that a history continues, or None, and the index in the history from
+    which it matches.
+
+    The index is above 0 for apps that send their first question or turn, skip the middle of the
+    chat, and then send their last turns.
+    """
     match = await find_match(tenant, "chat_", asked, user)
     if len(asked.answer_ends) > 1 and not (match and match.is_convincing):
         for start in asked.answer_ends[0], len(asked.prompt) + 1:
@@ -164,15 +180,19 @@ async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match
                 first_id = asked.fingerprints()[start - 1]
                 if first_id and await rest.chain.message(first_id, media="reference"):
                     return rest, start
-    # If another chat began with the same two questions, the second answers keep them apart.
+    # With only one earlier answer, a stored chat that has already continued may be another chat
+    # with the same first two questions. The second answers keep such chats apart.
     return (match if match and (match.is_at_end or len(asked.answer_ends) > 1) else None), 0
 
 
 async def _store(
     tenant: Tenant, chat: Chat, match: Match | None, answered: History
 ) -> tuple[Chain, bool, bool]:
-    """Append what the chat's context lacks. Returns that context, whether the history begins where
-    it does, and whether it has got the bill with the new answer."""
+    """Append the messages that the stored chat lacks, creating the chat if there is no `match`.
+
+    Returns the stored chat, whether the history starts at its beginning, and whether the token
+    usage was stored with the new answer.
+    """
     if match:
         chain, origin, start = match.chain, match.alignment.origin, match.alignment.messages
         parent_seq, before = match.seq_at(start - 1), match.alignment.fingerprints[start - 1]
@@ -180,10 +200,11 @@ async def _store(
         chain = await _first_context(tenant, chat, answered)
         origin, start, parent_seq, before = "", 0, 0, ""
     messages = await in_thread_if_large(lambda: [*_with_ids(answered, before, start)])
-    # The store would correct its counts by an estimate.
+    # Do not attach estimated usage, because the store would calibrate its token counts with it.
     if has_bill := bool(chat.answer) and not chat.bill.is_estimate:
         messages[-1]["usage"] = {**chat.bill.usage, "model": chat.bill.model}
-        # Otherwise the store would take an equal answer from another call for a repeat of this one.
+        # Without a unique id, the store would mistake an equal answer from another call for a
+        # repeat.
         messages[-1]["metadata"] = {CALL: random_text()}
     is_new = False
     for batch in in_batches(messages):
@@ -192,8 +213,11 @@ async def _store(
 
 
 async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain:
-    """Two gateways that begin to record the same chat choose the same id, unless it is taken by a
-    deleted chat."""
+    """Create or find the stored chat for a history that is recorded for the first time.
+
+    The id is derived from the first two turns, so two gateways that record the same chat choose the
+    same id. If a deleted chat has that id, a random id is used.
+    """
     chain = Chain(tenant, f"chat_{answered.opening()}")
     with suppress(NotFound):
         if (await chain.get())["status"] == "active":
@@ -204,7 +228,8 @@ async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain
 
 
 def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
-    """The messages from `start` on, which follow the fingerprint `before`."""
+    """Yield the messages from index `start` on, each with an id derived from its fingerprint.
+    `before` is the fingerprint of the preceding message."""
     for at, fingerprint in enumerate(history.fingerprints(before, start), start):
         message = history.messages[at]
         if not history.is_compared(at):
@@ -216,8 +241,8 @@ def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
 async def _append(
     chain: Chain, batch: list[Json], format: str, parent_seq: int
 ) -> tuple[int, bool]:
-    """Append those of the messages that are not stored yet. Returns the seq of the last one, and
-    whether it was among them."""
+    """Append the messages of `batch` that are not stored yet. Returns the sequence number of the
+    batch's last message, and whether this call stored it."""
     while batch:
         try:
             appended = await chain.context.append(
@@ -227,7 +252,7 @@ async def _append(
         except Conflict as conflict:
             if conflict.code != "idempotency_conflict" or not conflict.details.get("ids"):
                 raise
-            # A stored fingerprint proves that all messages before it are stored too.
+            # If a fingerprint is already stored, so are all the messages before it.
             last_id, parent_seq = conflict.details["ids"][-1], conflict.details["seqs"][-1]
             batch = batch[[each["id"] for each in batch].index(last_id) + 1 :]
     return parent_seq, False

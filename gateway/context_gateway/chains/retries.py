@@ -1,8 +1,8 @@
-"""Recognizes a request that was sent before.
+"""Recognizes repeated requests, so that they get the stored response instead of a new one.
 
-The gateway has no index. With an `Idempotency-Key`, the ids of what a request stores follow from
-the key and the body, so a repeat finds them. As in the store, a key holds within one chat; all
-requests that begin a chat count as one.
+The gateway keeps no index of requests. With an `Idempotency-Key`, the ids of everything that a
+request stores are derived from the key and the body, so a repeat finds them. As in the store, an
+idempotency key is scoped to one chat. All requests that start a new chat share one scope.
 """
 
 import time
@@ -20,34 +20,41 @@ from context_gateway.protocol.requests import Request
 from contextstore import Conflict
 
 RETRY_S = 660
-"""How long after a request its retry may come. OpenAI's SDKs wait ten minutes for an answer."""
+"""How many seconds after a response a retry is still recognized. OpenAI's SDKs wait ten minutes for
+a response before they retry."""
 
 RETRIED_CHATS_MAX = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """What the headers of a request say about its repeats."""
+    """The data by which a request is recognized as a repeat of an earlier request."""
 
     key: str = ""
-    """A digest of the API key's id and the idempotency key; empty without the latter."""
+    """A hash of the API key's id and the `Idempotency-Key` header; empty without that header."""
     is_retry: bool = False
-    """OpenAI's SDKs send no key, but count their retries in `X-Stainless-Retry-Count`."""
+    """Whether the request is an automatic retry. OpenAI's SDKs send no idempotency key, but count
+    their retries in the header `X-Stainless-Retry-Count`."""
     body: str = ""
-    """A digest of what the request asks for."""
+    """A keyed hash of the request's content; empty until `asking` or `at` fills it in."""
 
     def asking(self, tenant: Tenant, *content: object) -> "Attempt":
-        """This attempt for a request with this content."""
+        """Return a copy of this attempt whose `body` is the hash of `content`."""
         body = tenant.hasher.short(msgspec.json.encode(content, order="sorted"))
         return replace(self, body=body)
 
     def at(self, tenant: Tenant, request: Request, place: Place) -> "Attempt":
-        """A repeat may ask for a stream. The digest of the place spares encoding the input."""
+        """Return a copy of this attempt whose `body` is the hash of a Responses API request.
+
+        `stream` is left out, because a repeat may differ in that. The input is represented by
+        `place.digest`, which avoids encoding it again.
+        """
         options = msgspec.structs.replace(request.body, input=None, stream=None)
         return self.asking(tenant, options, place.digest)
 
     def chain_id(self) -> str:
-        """For a chain that the request begins."""
+        """Return the id for a chat that this request creates. With an idempotency key, every repeat
+        gets the same id; without one, the id is random."""
         return f"conv_{(self.key + self.body)[:CHAIN_CHARS]}" if self.key else new_chain()
 
     def nonce(self) -> str:
@@ -55,7 +62,8 @@ class Attempt:
 
 
 async def claim_key(tenant: Tenant, chain: Chain | None, attempt: Attempt) -> None:
-    """Raises `ApiError` if the key came with another body. Without a `chain`, one begins."""
+    """Bind the request's idempotency key to its body, and raise `ApiError` if the key was already
+    used with a different body. `chain` is None if the request starts a new chat."""
     if not attempt.key:
         return
     if chain is None:
@@ -64,7 +72,8 @@ async def claim_key(tenant: Tenant, chain: Chain | None, attempt: Attempt) -> No
             raise _reused("came with another request")
         return
     try:
-        # This removes a field that never existed. The store remembers the key with the patch.
+        # This patch changes nothing, because the field never existed. But the store remembers it
+        # with the idempotency key, and rejects a different patch with the same key.
         patch = {"metadata": {f"request-{attempt.body}": None}}
         await tenant.store.request("PATCH", f"{chain.path}/metadata", patch, key=attempt.key)
     except Conflict as conflict:
@@ -74,7 +83,8 @@ async def claim_key(tenant: Tenant, chain: Chain | None, attempt: Attempt) -> No
 
 
 async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Json | None:
-    """The response that an earlier attempt with this key has stored. Raises `ApiError`."""
+    """Return the response stored by an earlier request with the same idempotency key, or None.
+    Raises `ApiError` if the key was used with a different body, or if that response was deleted."""
     if not attempt.key:
         return None
     await claim_key(tenant, place.chain, attempt)
@@ -91,14 +101,16 @@ async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Js
 async def retried_response(
     tenant: Tenant, place: Place, attempt: Attempt, user: str | None
 ) -> Json | None:
-    """For a retry without a key: the newest response of its chat, if that has just answered an
-    equal request. A first question has no chat, so it is looked for in the newest ones of its
-    `user`. Without a user, a request that names no id is not looked for, because two people can ask
-    the same."""
+    """Return the stored response for an SDK's retry that has no idempotency key, or None.
+
+    The response must be the last message of its chat, and must answer an identical request. A first
+    question has no chat yet, so the newest chats of `user` are searched. A request with neither a
+    user nor an id is never matched, because two people can ask the same question.
+    """
     if attempt.key or not attempt.is_retry or (place.view and place.carried and not user):
         return None
     for chain in await _chains_to_search(tenant, place, user):
-        # An input behind the response is from an attempt that has failed.
+        # Check only the last message. Any input after a response is from an attempt that failed.
         last = await chain.context.page(limit=1, branch="all", media="reference")
         stored = stored_response(last.messages[-1] if last.messages else None)
         if stored and stored.record.request == attempt.body:
@@ -110,7 +122,8 @@ async def retried_response(
 
 
 def answered_twice() -> ApiError:
-    """The SDKs retry a 409."""
+    """Build the error for a request that lost a race against another with the same idempotency key.
+    Its status is 409, which the SDKs retry."""
     text = "Another request with this Idempotency-Key has ended first. Retry to get its response."
     return ApiError(409, "idempotency_conflict", text)
 

@@ -1,4 +1,4 @@
-"""Keeps a client of the store for each API key that has called lately."""
+"""Verifies callers' API keys with the store, and caches a store client for each recent key."""
 
 import asyncio
 import ssl
@@ -19,22 +19,27 @@ from context_gateway.protocol.ids import Hasher
 from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, WindowCache
 
 TENANTS_MAX, CHAINS_MAX = 256, 10_000
-"""Number of keys, and of the chains of all keys, whose state a gateway remembers."""
+"""The maximum number of API keys, and of chats across all keys, whose state a gateway caches."""
 WINDOW_CACHE_BYTES = 16 << 20
-"""For all keys together."""
+"""The size of the window cache that the store clients of all API keys share."""
 CHECK_S, VERIFIED_S = 1.0, 3600.0
-"""How long a request that needs no store waits for the check of its key, and how old the last
-check may then be."""
+"""Limits in seconds for a request that can be served without the store: how long it waits for the
+store to verify its API key, and how old an earlier verification may be to count instead."""
 RETRY_S = 20.0
-"""Enough for an election. The SDKs retry after that."""
+"""How many seconds a failing store request is retried. This is long enough for the store's nodes to
+elect a new leader. After that, the caller's SDK retries."""
 NO_KEY = "none"
-"""Without a key, the client would take that of the gateway's own environment."""
+"""The placeholder for a caller who sent no API key. Given an empty key, the store client would fall
+back to the key in the gateway's own environment."""
 
 
 @dataclass(slots=True)
 class Known:
-    """A chain had this response, outside conversations, when its window had this version. It
-    only saves a request: the store checks the version."""
+    """A cache entry for the last response that this gateway stored in a chat, with the chat's
+    window version at that time. Conversations are not cached.
+
+    The entry only saves a lookup. A stale entry is harmless, because the store checks the version.
+    """
 
     version: int
     response_id: str
@@ -42,33 +47,37 @@ class Known:
 
 
 class Key(msgspec.Struct, frozen=True):
-    """What the store says about an API key."""
+    """The store's description of an API key: its id, permissions and limits."""
 
     id: str
     prefix: str
     scopes: frozenset[str]
     streams_max: int | None = None
-    """It also limits the key's running answers in each gateway."""
+    """The key's limit on open streams in the store. Each gateway also applies it to the key's
+    concurrent model calls."""
 
 
 @dataclass(eq=False)
 class Shared:
-    """The state of all tenants, which has one bound. A chain is named by its path."""
+    """The caches, locks and counters that all API keys share, so that one size limit covers them
+    all. Chats are keyed by their URL path in the store."""
 
     known: dict[str, Known] = field(default_factory=dict)
     turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
-    """By chain. They spare the writes of one gateway from failing each other's conditions."""
+    """A write lock for each chat. It keeps one gateway's conditional writes from making each other
+    fail."""
     answers: Counter[str] = field(default_factory=Counter)
-    """Number of running answers, by the id of their key. Has no zeros."""
+    """The number of running model calls, by API key id. Entries are removed at zero."""
 
 
 @dataclass(eq=False)
 class Tenant:
-    """The store as one API key sees it."""
+    """One API key's access to the store: its client, its permissions and its hasher for ids."""
 
     store: AsyncStore
     key: Key
-    """From the newest check. A key with another prefix gets a new tenant."""
+    """The API key's description from the latest check. If its prefix changes, a new `Tenant`
+    replaces this one."""
     hasher: Hasher
     shared: Shared = field(default_factory=Shared)
 
@@ -78,13 +87,16 @@ class Tenant:
 
     @property
     def has_key(self) -> bool:
-        """False if the store takes any key."""
+        """Whether the store verified an API key. False if the store runs without authentication."""
         return self.key.id != "open"
 
     @asynccontextmanager
     async def answering(self) -> AsyncIterator[None]:
-        """Every call of the model runs in this. Raises `ApiError` if the key may not write, or has
-        too many running answers."""
+        """Count a running model call against the API key's limit. Every model call runs in this
+        block.
+
+        Raises `ApiError` if the key is read-only, or already has too many running calls.
+        """
         key, answers = self.key, self.shared.answers
         if "write" not in key.scopes:
             text = "This API key is read-only. To ask the model, use a key with the scope write."
@@ -105,12 +117,13 @@ class Tenant:
 class _Verified(NamedTuple):
     tenant: Tenant
     checker: AsyncStore
-    """A client that gives up soon."""
+    """A store client with a short retry period, for checks that must not delay a request."""
     at_s: float
 
 
 class _CountedResponse(aiohttp.ClientResponse):
-    """A small request may read a large chat, so the store's responses count as its memory."""
+    """A response from the store whose size is charged to the current request's memory. This is
+    needed because a small request can read a large chat."""
 
     async def read(self) -> bytes:
         pieces = []
@@ -123,8 +136,12 @@ class _CountedResponse(aiohttp.ClientResponse):
 
 
 class Tenants:
-    """The clients share one session and one cache of windows, so a client needs no closing. With
-    aiohttp, a response takes a fifth less CPU time than with the client's own HTTP library."""
+    """Verifies API keys, and caches a `Tenant` with a store client for each key.
+
+    The clients share one HTTP session and one window cache, so they need no closing. The session
+    uses aiohttp, with which a response takes a fifth less CPU time than with the client's default
+    HTTP library.
+    """
 
     def __init__(
         self,
@@ -145,9 +162,12 @@ class Tenants:
         self._verified: dict[str, _Verified] = {}
 
     async def check(self, api_key: str, *, needs_store: bool = True) -> Tenant:
-        """Ask the store about a key. Unless the request `needs_store`, an earlier check counts
-        while the store is unavailable. Raises `ApiError` for a malformed key, and the client's
-        errors for an unknown one."""
+        """Verify an API key with the store, and return its tenant.
+
+        If `needs_store` is false and the store is unavailable, a recent verification is accepted
+        instead. Raises `ApiError` for a malformed key, and the store client's errors for an unknown
+        key.
+        """
         if not (api_key.isascii() and api_key.isprintable()):
             raise ApiError(401, "invalid_api_key", "The API key has characters that no key has.")
         last = self._verified.get(api_key)

@@ -1,8 +1,8 @@
-"""Keeps the chats of users apart.
+"""Prevents one user from continuing another user's chat.
 
-A chat belongs to the `user` in its context's metadata, by which the store erases and recalls. A
-chat without one goes to the first user who writes to it. A request without a user is taken to be
-from the chat's.
+A chat belongs to the `user` in its metadata, the field by which the store erases and recalls a
+user's data. A chat without a user is assigned to the first user who writes to it. A request without
+a user is assumed to come from the chat's owner.
 """
 
 from context_gateway.protocol.errors import ApiError, Json
@@ -10,12 +10,13 @@ from context_gateway.protocol.requests import Request
 
 USER, MEMORY = "user", "memory"
 SHARED = "gateway:shared"
-"""True in a chain that was continued by equal messages. Unless it has a user, several callers may
-have written to it, so none of them can make it their own."""
+"""The metadata key that marks a chat which was continued by matching text instead of by id. If such
+a chat has no user, several callers may have written to it, so no user can claim it."""
 
 
 def user_of(metadata: Json) -> str | None:
-    """As in the store, the number 42 and the text "42" are one user."""
+    """Return the user in a chat's metadata as a string, or None. As in the store, the number 42 and
+    the string "42" are the same user."""
     user = metadata.get(USER)
     return None if user in (None, "") else str(user)
 
@@ -30,7 +31,8 @@ def other_user(param: str) -> ApiError:
 
 
 def missing_metadata(request: Request, metadata: Json) -> Json:
-    """The fields that any request may give to a chat, unless the chat has them."""
+    """Return the metadata that a request adds to an existing chat: its user and its opt-out from
+    recall, unless the chat already has them."""
     missing: Json = {USER: request.user} if request.user and user_of(metadata) is None else {}
     if request.is_private and metadata.get(MEMORY) not in (False, "false"):
         missing[MEMORY] = "false"

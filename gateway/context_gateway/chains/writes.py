@@ -1,10 +1,11 @@
-"""Stores the input of a response and gets its window, and later stores its output.
+"""Writes a response to the store: first its input, to get a window, and later its output.
 
-The model, its budget, instructions and tools belong to one request. Each read of a window carries
-them, and the store answers for exactly these.
+The model, token budget, instructions and tools can differ for each request. So every window read
+sends them, and the store builds the window for exactly those settings.
 
-Windows are read without `segments`, in which each record of a response would be a gap, and
-without cache marks: a self-hosted model may have the name of a hosted one.
+Windows are read without `segments`, where the record of each response would appear as a gap. They
+are also read without cache breakpoints, because a self-hosted model may have the name of a hosted
+model.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ from context_gateway.protocol.items import FORMAT
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
 BATCH_ITEMS, BATCH_BYTES = 500, 2 << 20
-"""Half of what the store takes in one append."""
+"""The maximum number of items and bytes in one append: half of what the store accepts."""
 ATTEMPTS, PAUSE_S = 40, 0.02
 
 OF_REQUEST = ("model", "instructions", "tools")
@@ -35,23 +36,27 @@ OF_REQUEST = ("model", "instructions", "tools")
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A stored input, which ends at `input_seq`, and the window for its answer."""
+    """A response in progress: its input is stored and ends at the sequence number `input_seq`, but
+    its output is not stored yet."""
 
     parent_seq: int
     input_seq: int
     window: Window | None
-    """None if the store's window is not used."""
+    """The store's window for the model call, or None if the gateway builds the window itself."""
     items: Sequence[Json]
 
     def without_text(self) -> "Opened":
-        """With only the version of its window, which is all that `commit` needs."""
+        """Return a copy whose window contains only its version, to free memory. `commit` needs
+        nothing else from the window."""
         if self.window is None:
             return self
         return replace(self, window=Window({"version": self.window.version}))
 
 
 async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tuple[Chain, bool]:
-    """The chain for the response, and whether the caller must configure it. Raises `ApiError`."""
+    """Return the stored chat to write the response to, and whether it is new and must be set up
+    with `configure`. Forks a conversation if necessary. Raises `ApiError` for another user's
+    chat."""
     if place.chain is not None and not place.needs_fork:
         await _add_metadata(place.chain, place.metadata)
         return place.chain, False
@@ -63,7 +68,9 @@ async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tupl
             path, key = f"{place.chain.path}/fork", f"fork-{attempt.nonce()}"
             await tenant.store.request("POST", path, fork, key=key)
         try:
-            await place.chain.get()  # A deletion of the conversation may have missed the fork.
+            # Check that the conversation still exists: a concurrent deletion may have missed the
+            # fork.
+            await place.chain.get()
             await _add_metadata(chain, place.metadata)
         except (ApiError, NotFound):
             await chain.context.delete(purge=True)
@@ -73,7 +80,7 @@ async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tupl
 
 async def _add_metadata(chain: Chain, fields: Json) -> None:
     if USER in fields:
-        # Of two users who come at once, the store keeps the first.
+        # If two users claim the chat at the same time, the store keeps the first.
         present = (await change(chain, {"default_metadata": {USER: fields[USER]}}))["metadata"]
         if are_different(fields[USER], user_of(present)):
             raise other_user("user")
@@ -85,19 +92,22 @@ async def _add_metadata(chain: Chain, fields: Json) -> None:
 async def configure(
     chain: Chain, fields: Json, before: Json | None = None, *, key: str = ""
 ) -> Json:
-    """Create the context, or change these members of the one that `before` describes. Raises
-    `NotFound` if that is purged. Returns its description. A repeat with a `key` does nothing."""
+    """Create a stored chat with the settings `fields`, or update it, and return its description.
+
+    For an update, pass the chat's earlier description as `before`: `NotFound` is then raised if the
+    chat was purged in the meantime. A repeated call with the same idempotency `key` does nothing.
+    """
     key = key or random_text(20)
     info: Json = await chain.tenant.store.request("PUT", chain.path, fields, key=key)
     if before is not None and info["created_at"] != before["created_at"]:
-        await chain.context.delete(purge=True)  # The PUT has created it again.
+        await chain.context.delete(purge=True)  # The chat was purged, and the PUT has recreated it.
         raise NotFound("The chat is deleted.")
     return info
 
 
 async def update_forks(chain: Chain, old: Json, new: Json) -> None:
-    """Give the forks of a conversation its new metadata, so that an erasure of its user finds them.
-    A fork keeps the values that it does not have from the conversation."""
+    """Copy a conversation's `new` metadata to its forks, so that erasing a user's data finds them.
+    A fork keeps any value that it did not inherit from the `old` metadata."""
     for fork in await chain.forks():
         patch = {name: new[name] for name in new if fork.metadata.get(name) == old.get(name)}
         if patch:
@@ -107,15 +117,19 @@ async def update_forks(chain: Chain, old: Json, new: Json) -> None:
 
 
 async def change(chain: Chain, fields: Json) -> Json:
-    """Change members of a context, and return its description. Raises `NotFound` and `Deleted`."""
-    if (info := await chain.get())["status"] != "active":  # A PUT would restore it.
+    """Update the settings of an existing stored chat, and return its description. Raises `NotFound`
+    or `Deleted` if the chat is gone."""
+    if (info := await chain.get())["status"] != "active":  # A PUT would restore a deleted chat.
         raise Deleted("The context is deleted.")
     return await configure(chain, fields, info)
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
-    """Append the new items behind their parent. A repeat of a request finds them by their ids, and
-    stores nothing. `settings` are arguments of `AsyncStore.context`."""
+    """Store a request's new items after their parent message, and get the window for the model.
+
+    A repeated request derives the same item ids, so it stores nothing twice. `settings` are keyword
+    arguments for `AsyncStore.context`.
+    """
     parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
     group, batches = await _input_batches(chain, place, [settings.get(name) for name in OF_REQUEST])
     context = chain.tenant.store.context(chain.id, **settings)
@@ -131,7 +145,7 @@ async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
 
 
 async def store_input(chain: Chain, place: Place) -> Opened:
-    """As `open_window`, but it reads no window, and leaves the settings of the context alone."""
+    """Store a request's new items, without reading a window or changing the chat's settings."""
     group, batches = await _input_batches(chain, place, None)
     async with chain.turn:
         input_seq = await _append_input(chain, place, group, batches)
@@ -139,22 +153,24 @@ async def store_input(chain: Chain, place: Place) -> Opened:
 
 
 async def reread_window(chain: Chain, input_seq: int, settings: Json, budget: int | None) -> Window:
-    """The window for a stored input with other settings, and at most `budget` tokens."""
+    """Read the window again for the input that ends at the message `input_seq`, using `settings`.
+    If `budget` is given, the window has at most that many tokens."""
     context = chain.tenant.store.context(chain.id, **settings)
     async with chain.turn:
         return await _read(context, input_seq, budget)
 
 
 async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
-    """Append the output and the record behind their input."""
+    """Complete a response by appending its output items and its record after its input."""
     messages, in_conversation = [*output, record.as_message()], "conversation" in record.response
-    # A conversation must have got nothing but this input since its parent.
+    # In a conversation, the append must fail if anything but this input was added since the parent.
     last_seq = opened.parent_seq + len(opened.items) if in_conversation else None
     async with chain.turn:
         appended = None
         if (window := opened.window) is not None:
             try:
-                # Only an answer on the active branch corrects the store's count by its usage.
+                # Try the active branch first: only there does the store calibrate its token counts
+                # with the response's usage.
                 appended = await chain.context.append(
                     messages, window=window, if_version=window.version, if_seq=last_seq
                 )
@@ -168,7 +184,7 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
             if in_conversation:
                 return await _commit_last(chain, opened, output, record)
             appended = await chain.context.append(messages, parent=opened.input_seq, create=False)
-        # Loaded tools and a view must be looked up.
+        # Cache only simple cases. Conversations, loaded tools and views require a lookup.
         if not (in_conversation or record.may_have_tools or record.view):
             chain.remember(Known(appended.version, record.response["id"], appended.seq))
 
@@ -176,7 +192,8 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
 async def _commit_last(
     chain: Chain, opened: Opened, output: Sequence[Json], record: Record
 ) -> None:
-    """A conversation has no branches. If it has grown since the input, the response goes behind."""
+    """Append a response at the current end of a conversation, which must not branch. If other items
+    were added since the input was stored, the input is first copied to the end."""
     for _ in range(ATTEMPTS):
         last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
         parent_seq, copies = opened.input_seq, list[Json]()
@@ -196,7 +213,9 @@ async def _commit_last(
 
 
 async def _erase_originals(chain: Chain, opened: Opened, head_seq: int) -> None:
-    """No route would reach them. Those that an equal request has answered are in the branch."""
+    """Erase a response's input after it was copied to the end of its conversation, because the API
+    can no longer reach it. Items that an identical request has made part of the conversation
+    stay."""
     low, high, count = opened.parent_seq, opened.input_seq, len(opened.items)
     own, kept = [await chain.items(low, high, head, count) for head in (high, head_seq)]
     for seq in {seq for seq, _ in own.items} - {seq for seq, _ in kept.items}:
@@ -204,7 +223,8 @@ async def _erase_originals(chain: Chain, opened: Opened, head_seq: int) -> None:
 
 
 async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> list[Json]:
-    """Append items to a conversation, unless an earlier attempt has. Returns them with ids."""
+    """Append items to a conversation, unless an earlier attempt of the request already did. Returns
+    the items with their ids."""
     batch = named(Group(chain.id, attempt.nonce(), ADDED), items)
     async with chain.turn:
         for _ in range(ATTEMPTS):
@@ -221,7 +241,7 @@ async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> li
 
 
 async def add_record(chain: Chain, place: Place, response: Json) -> None:
-    """Store the new items and a response without output, for which no model was asked."""
+    """Store a request's new items and a response without output, as `/responses/compact` does."""
     parent_seq, items = place.parent_seq, place.items
     group = Group(chain.id, digest_text(response["id"].encode()), INPUT)
     input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
@@ -238,7 +258,7 @@ def _batches(group: Group, items: Sequence[Json]) -> Iterator[list[Json]]:
 
 
 def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
-    """The items in as many appends as the store needs."""
+    """Split items into batches that are each small enough for one append to the store."""
     batch, size = list[Json](), 0
     for item in items:
         own = len(msgspec.json.encode(item)) if len(items) > 1 else 0
@@ -254,7 +274,8 @@ def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
 async def _input_batches(
     chain: Chain, place: Place, settings: object
 ) -> tuple[Group, list[list[Json]]]:
-    """The new items, with ids that are the same for an equal request."""
+    """Give a request's new items ids, and split them into batches. Identical requests get identical
+    ids, so a retry stores nothing twice."""
 
     def work() -> tuple[Group, list[list[Json]]]:
         request = msgspec.json.encode([chain.id, place.parent_seq, place.items, settings])
@@ -267,11 +288,11 @@ async def _input_batches(
 async def _append_input(
     chain: Chain, place: Place, group: Group, batches: Sequence[list[Json]]
 ) -> int:
-    """Returns the seq of the last item."""
+    """Append a request's input items, and return the sequence number of the last one."""
     parent_seq, items = place.parent_seq, place.items
     input_seq = await _append(chain, parent_seq, batches)
     if items and await _lacks_some(chain, parent_seq, input_seq, len(items)):
-        # They were deleted since an equal request.
+        # An identical request stored these ids, and some were erased since. Use new ids.
         again = _batches(group._replace(digest=random_text()), items)
         input_seq = await _append(chain, parent_seq, [*again])
     return input_seq
@@ -285,7 +306,8 @@ async def _check_parent(chain: Chain, assumed: Known | None) -> None:
 async def _step(
     chain: Chain, context: AsyncContext, parent_seq: int, batch: list[Json], assumed: Known | None
 ) -> Window | None:
-    """The usual way, in one request. None if other messages have followed the items."""
+    """Append the items and read the window in a single store request, which is the usual case.
+    Returns None if the chat changed after the items were stored, so the window is not theirs."""
     try:
         window = await context.step(
             "openai",

@@ -1,7 +1,8 @@
-"""The Responses API and Chat Completions as data, without I/O.
+"""Parses and builds the data of OpenAI's Responses API and Chat Completions, without I/O.
 
-    request = parse_request(body)
-    output = Output(ResponseId.new(chain, digest), request.tools, request.model)
+    request = parse_request(body, "auto")
+    group = Group.of_response(chain_id, input_digest, nonce)
+    output = Output(group, request.tools, request.model)
     events = output.feed(chunk)
 
 Sources: Open Responses (openresponses.org, 2026-10-23), and the types of OpenAI's Python SDK.

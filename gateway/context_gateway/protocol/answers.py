@@ -1,13 +1,13 @@
-"""Joins the chunks of a Chat Completions stream into the model's whole message.
+"""Assembles the chunks of a Chat Completions stream into one assistant message.
 
     answer = Answer()
     for chunk in chunks:
         answer.feed(chunk)
     answer.message()
 
-Servers put signatures into members of their own, and want them back. So unknown members are kept.
-Sources: OpenRouter's `reasoning_details`, LiteLLM's `thinking_blocks`, Gemini's `extra_content`,
-and the lists of content of Mistral's reasoning models.
+Unknown fields are kept, because model servers put reasoning signatures into custom fields and
+expect them back in the next request. Sources: OpenRouter's `reasoning_details`, LiteLLM's
+`thinking_blocks`, Gemini's `extra_content`, and the content lists of Mistral's reasoning models.
 """
 
 from dataclasses import dataclass, field
@@ -21,22 +21,23 @@ _TEXTS = frozenset(
     {"content", "refusal", "reasoning_content", "reasoning", "reasoning_text", "transcript"}
     | {"text", "thinking", "summary", "arguments", "input"}
 )
-"""Strings that come in pieces. Of any other, the last one counts."""
+"""The string fields that are streamed in fragments and must be concatenated. For any other string
+field, the last value wins."""
 _BLOCK_TEXTS = ("text", "thinking", "summary")
 _DEPTH_MAX = 6
-"""Deeper values are not joined, so that no chunk can exhaust the stack."""
+"""The deepest nesting level at which chunks are merged, so that no chunk can overflow the stack."""
 
 
 @dataclass(slots=True)
 class Call:
-    """A call of a tool, as far as it has come."""
+    """A tool call, as far as the stream has delivered it."""
 
     id: str = ""
     name: str = ""
     arguments: list[str] = field(default_factory=list)
-    """The pieces of their text."""
+    """The fragments of the arguments' JSON text, in order of arrival."""
     fields: Json = field(default_factory=dict)
-    """All others."""
+    """The tool call's other fields, such as a provider's signature."""
 
     def has_whole_arguments(self) -> bool:
         try:
@@ -47,7 +48,8 @@ class Call:
 
 
 class Answer:
-    """The first choice of one stream."""
+    """Accumulates the assistant message, finish reason and token usage of one Chat Completions
+    stream. Only the first choice is read."""
 
     def __init__(self) -> None:
         self.finish_reason: str | None = None
@@ -57,7 +59,7 @@ class Answer:
         self._call_at: dict[int | None, Call] = {}
 
     def feed(self, chunk: Json) -> None:
-        """Never raises: a member of the wrong type counts as missing."""
+        """Merge one chunk into the message. Never raises: a field of the wrong type is ignored."""
         choice = first_choice(chunk)
         self.usage = _usage(_object(chunk)) or self.usage
         self.finish_reason = _string(choice.get("finish_reason")) or self.finish_reason
@@ -67,7 +69,8 @@ class Answer:
         _join(self._fields, delta)
 
     def message(self) -> Json:
-        """The assistant's message so far. A call's `id` and name are empty if none has come."""
+        """Return the assistant message assembled so far. A tool call's `id` and name are empty
+        strings if the stream has not sent them."""
         message: Json = {"content": None, **_joined(self._fields), "role": "assistant"}
         calls = [_call_message(call) for call in self.calls]
         return {**message, "tool_calls": calls} if calls else message
@@ -82,7 +85,7 @@ class Answer:
             call = self._call_at[index] = Call()
             self.calls.append(call)
         call.id = call.id or call_id
-        if name != call.name:  # Some servers repeat it, and some send it in pieces.
+        if name != call.name:  # Some servers repeat the name, and others split it.
             call.name = name if name.startswith(call.name) else call.name + name
         call.arguments += [text] if text else []
         others = {**delta, "function": _without(function, "name", "arguments")}
@@ -90,14 +93,14 @@ class Answer:
 
 
 def first_choice(chunk: Json) -> Json:
-    """Empty if the chunk has none."""
+    """Return the chunk's choice with index 0, or an empty dict if there is none."""
     choices = _objects(_object(chunk).get("choices"))
     return next((choice for choice in choices if not choice.get("index")), {})
 
 
 def plain_delta(choice: Json) -> Json:
-    """A copy of the delta whose `content` is a text. Thoughts in a list of content become
-    `reasoning_content`."""
+    """Return a copy of the choice's delta in which `content` is always a string. If `content` was a
+    list, its thinking parts are moved to `reasoning_content`."""
     delta = _object(choice.get("delta"))
     content = delta.get("content")
     plain = {**delta, "content": _text(content)}
@@ -107,8 +110,11 @@ def plain_delta(choice: Json) -> Json:
 
 
 def _is_next(call: Call, call_id: str, name: str, arguments: str) -> bool:
-    """Whether a delta with the index of `call` begins another call. Some servers give all calls the
-    index 0, with or without ids. Others repeat the name, or make a new id, in each chunk."""
+    """Whether a delta starts a new tool call, although it has the same index as `call`.
+
+    The index alone is unreliable. Some servers give every call the index 0, with or without ids.
+    Others repeat the name, or generate a new id, in each chunk of the same call.
+    """
     has_new_id = bool(call_id and call.id and call_id != call.id)
     if has_new_id and name and call.name:
         return True
@@ -127,13 +133,14 @@ def _call_message(call: Call) -> Json:
 
 
 class _Pieces(list[str]):
-    """A text that still grows."""
+    """The fragments of a string that is still being streamed."""
 
 
 def _join(whole: Json, delta: Json, depth: int = 0) -> None:
     for name, value in delta.items():
         if value in (None, "", [], {}):
-            if depth and name in _BLOCK_TEXTS and value == "":  # Claude may sign an empty thought.
+            # Claude may sign an empty thinking block, so the empty text must be kept.
+            if depth and name in _BLOCK_TEXTS and value == "":
                 whole.setdefault(name, _Pieces())
         elif depth == _DEPTH_MAX:
             whole[name] = value
@@ -155,7 +162,8 @@ def _field(whole: Json, name: str, kind: type) -> Any:
 
 
 def _add_block(blocks: list[Any], block: Any, depth: int) -> None:
-    """A block of reasoning comes as many entries of a list, and its signature ends it."""
+    """Merge a streamed list entry into the last block, or append it as a new block. One reasoning
+    block arrives as many entries, and ends with its signature."""
     if not isinstance(block, dict):
         blocks.append(block)
         return
@@ -168,7 +176,8 @@ def _add_block(blocks: list[Any], block: Any, depth: int) -> None:
     if not goes_on:
         blocks.append(last := {})
     elif block.get("signature") and block.get("thinking") == _joined(last.get("thinking")):
-        block = _without(block, "thinking")  # The signature comes with the whole text again.
+        # Some servers repeat the whole text together with the signature.
+        block = _without(block, "thinking")
     _join(last, block, depth)
 
 
@@ -183,7 +192,7 @@ def _joined(value: Any, depth: int = 0) -> Any:
 
 
 def _arguments_text(given: Any) -> str:
-    """Some servers send an object."""
+    """Return a tool call's arguments as JSON text. Some servers send an object, not a string."""
     if given is None or isinstance(given, str):
         return given or ""
     try:
@@ -213,7 +222,8 @@ def _objects(value: Any) -> list[Json]:
 
 
 def _usage(chunk: Json) -> Json:
-    """A stream has `usage` only if the app asks for it, but llama-server always adds `timings`."""
+    """Return the token usage that a chunk reports, or an empty dict. A stream contains `usage` only
+    if the app asks for it, so llama-server's `timings`, which are always sent, are the fallback."""
     usage = _object(chunk.get("usage"))
     match chunk.get("timings"):
         case {"cache_n": int(cached), "prompt_n": int(new), "predicted_n": int(said)} if not usage:

@@ -1,4 +1,4 @@
-"""The tokens of one call of the model: as its server reports them, or else an estimate."""
+"""Determines the token usage of a model call, from the server's report or else by estimate."""
 
 from typing import NamedTuple
 
@@ -9,26 +9,27 @@ from context_gateway.protocol.errors import Json
 from context_windows import read_usage
 
 BYTES_PER_TOKEN = 4
-"""A rule of thumb for English text in UTF-8."""
+"""The bytes per token that estimates assume: a rule of thumb for English text in UTF-8."""
 LINE_BYTES_MAX = 16 << 10
-"""A longer line of a stream is no chunk with only a usage."""
+"""The longest incomplete line that `UsageFilter` buffers. A usage-only chunk is always shorter."""
 
 _TEXTS = ("content", "refusal", "reasoning_content", "reasoning")
 
 
 class Bill(NamedTuple):
-    """What one call has cost."""
+    """The token usage of one model call."""
 
     usage: Json
-    """In the shape of Chat Completions."""
+    """The token counts, in the format of the `usage` field of Chat Completions."""
     model: str
     left_out_tokens: int
-    """By how much the window was shorter than its history."""
+    """The number of tokens saved by sending the window instead of the whole history."""
     is_estimate: bool
 
 
 def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: int) -> Bill:
-    """No usage comes if the caller leaves early, or if the server reports none."""
+    """Return the usage that the model server reported for `answer`, or else an estimate. An
+    estimate is needed if the caller disconnected early, or if the server reports no usage."""
     if answer.usage and any(read_usage(answer.usage)):
         return Bill(answer.usage, model, left_out_tokens, False)
     message = answer.message()
@@ -40,15 +41,16 @@ def bill_for(answer: Answer, model: str, window_tokens: int, left_out_tokens: in
 
 
 def estimated_tokens(size_bytes: int) -> int:
-    """For a text that was not counted."""
+    """Estimate the number of tokens in a text from its size in bytes, rounding up."""
     return -(-size_bytes // BYTES_PER_TOKEN)
 
 
 class UsageFilter:
-    """Takes out of a stream of Chat Completions what `stream_options.include_usage` has added.
+    """Removes usage data from a Chat Completions stream, for an app that did not ask for it.
 
-    That is a last chunk with the usage, and `"usage": null` in all others (OpenAI's reference of
-    `stream_options`). The last chunk has no choices, on which many apps would fail.
+    The gateway sets `stream_options.include_usage` for its own accounting. That adds a final chunk
+    with the usage, and `"usage": null` to all other chunks (see OpenAI's reference for
+    `stream_options`). The final chunk has no choices, which would break many apps.
     """
 
     def __init__(self) -> None:
@@ -56,23 +58,24 @@ class UsageFilter:
         self._follows_usage = False
 
     def feed(self, data: bytes) -> bytes:
-        """The bytes for the caller. The beginning of a line waits for its end."""
+        """Filter the next bytes of the stream, and return the bytes to send to the app. An
+        incomplete line is buffered until its end arrives."""
         *lines, self._unfinished = (self._unfinished + data).split(b"\n")
         kept = b"".join([self._filtered(line + b"\n") for line in lines])
         return kept + self.finish() if len(self._unfinished) > LINE_BYTES_MAX else kept
 
     def finish(self) -> bytes:
-        """The bytes that still wait."""
+        """Flush the buffered incomplete line, and return the bytes to send to the app."""
         rest, self._unfinished = self._unfinished, b""
         return self._filtered(rest)
 
     def _filtered(self, line: bytes) -> bytes:
         follows_usage, self._follows_usage = self._follows_usage, False
-        if follows_usage and line.isspace():  # The empty line that ends its event.
+        if follows_usage and line.isspace():  # This empty line ends the removed usage event.
             return b""
         if not (line.startswith(b"data:") and b'"usage"' in line):
             return line
-        # Inside a JSON string, these quotes would be escaped.
+        # These patterns cannot match inside a JSON string, where the quotes would be escaped.
         for null in (b',"usage":null', b', "usage": null'):
             if null in line:
                 return line.replace(null, b"")
@@ -86,7 +89,7 @@ def _has_only_usage(json: bytes) -> bool:
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return False
     choice = first_choice(chunk)
-    delta = choice.get("delta")  # LiteLLM sends a choice with an empty one.
+    delta = choice.get("delta")  # LiteLLM's usage chunk has a choice with an empty delta.
     says_more = choice.get("finish_reason") or (isinstance(delta, dict) and any(delta.values()))
     choice_count = len(chunk.get("choices") or ())
     has_other_choices = choice_count > 1 if choice else choice_count > 0

@@ -1,4 +1,4 @@
-"""Reads the body of `POST /v1/chat/completions`, as far as the gateway needs it."""
+"""Parses the fields that the gateway needs from the body of `POST /v1/chat/completions`."""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -11,32 +11,34 @@ CEILINGS = ("max_tokens", "max_completion_tokens")
 NAME_CHARS_MAX = 200
 _USER_HEADERS = ("X-OpenWebUI-User-Id",)
 _SESSION_HEADERS = ("X-OpenWebUI-Chat-Id", "X-Session-Id", "Session-Id", "Session_Id")
-"""Those of Open WebUI, opencode, Codex and pi."""
+"""The headers in which Open WebUI, opencode, Codex and pi send the id of a chat."""
 
 
 _STORE_FIELDS = frozenset(
     {"pinned", "hidden", "open", "token_count", "inserted_at", "metadata", "usage"}
 )
-"""The library and the store obey these fields of a message. A caller must not set them."""
+"""Message fields that control the library and the store. They are removed from incoming messages,
+because callers of the gateway must not set them."""
 
 
 class ChatRequest(NamedTuple):
     fields: Json
-    """All of the body."""
+    """The complete request body, unchanged."""
     model: str
     messages: list[Json]
-    """Without the fields that only an app of the store may set."""
+    """The request's messages, without the store's control fields such as `pinned`."""
     tools: Any
 
     @property
     def lacks_usage(self) -> bool:
-        """Whether it asks for a stream, but not for the usage at its end."""
+        """Whether the request asks for a stream without asking for token usage at its end."""
         options = self.fields.get("stream_options") or {}
         is_stream = self.fields.get("stream") is True
         return is_stream and isinstance(options, dict) and not options.get("include_usage")
 
     def settings(self) -> Json:
-        """The fields that the requests of one chat have in common."""
+        """Return the request fields that stay the same throughout a chat: everything except the
+        messages, the streaming options and the output token limit."""
         changing = "messages", "stream", "stream_options"
         return {
             name: value
@@ -46,7 +48,8 @@ class ChatRequest(NamedTuple):
 
 
 def parse_chat_request(data: bytearray) -> ChatRequest:
-    """Raises `ApiError` unless it has messages. The model's server judges everything else."""
+    """Parse a Chat Completions request. Raises `ApiError` if `messages` or `model` is malformed, or
+    if the tools are too large. All other validation is left to the model server."""
     fields = decode(data, Json)
     messages, model = fields.get("messages"), fields.get("model") or ""
     if not (isinstance(messages, list) and messages and all(type(at) is dict for at in messages)):
@@ -59,7 +62,11 @@ def parse_chat_request(data: bytearray) -> ChatRequest:
 
 
 def chat_names(fields: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
-    """The `user` and the `session` that a request of either API names, and `memory` if off."""
+    """Return the metadata that identifies a request's chat, from a body of either API and headers.
+
+    The result contains `user` and `session` if the request names them, and `"memory": "false"` if
+    the request opts out of recall (the store's search of past chats).
+    """
     metadata = object_or_empty(fields.get("metadata"))
     users = [
         fields.get("user"),

@@ -1,4 +1,4 @@
-"""The usage that a server of Chat Completions reports."""
+"""Parses the token usage that a Chat Completions server reports."""
 
 import msgspec
 
@@ -17,7 +17,7 @@ class Usage(msgspec.Struct):
     completion_tokens_details: Details | None = None
 
     def as_response(self) -> Json:
-        """With the names of the Responses API."""
+        """Return the usage with the field names of the Responses API."""
         cached = (self.prompt_tokens_details or Details()).cached_tokens
         thought = (self.completion_tokens_details or Details()).reasoning_tokens
         return {

@@ -1,4 +1,4 @@
-"""Errors in the shape of OpenAI's API. Each message says what to do."""
+"""Errors in the format of OpenAI's API. Each error message tells the caller what to do."""
 
 from typing import Any, NamedTuple
 
@@ -6,7 +6,7 @@ Json = dict[str, Any]
 
 
 class Reply(NamedTuple):
-    """A response of the model's server, or a piece of one."""
+    """An HTTP response from the model server. For a stream, `body` is one fragment of the body."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -14,7 +14,8 @@ class Reply(NamedTuple):
 
 
 class ApiError(Exception):
-    """An error for the caller. `param` names the invalid field of the request."""
+    """An error that is sent to the caller as an HTTP response. `param` names the invalid field of
+    the request, if there is one."""
 
     def __init__(
         self, status: int, code: str, message: str, param: str | None = None, retry_after: str = ""
@@ -25,19 +26,21 @@ class ApiError(Exception):
         self.message = message
         self.param = param
         self.retry_after = retry_after
-        """The value of the header `Retry-After`, if there is one."""
+        """The value for the `Retry-After` header, or an empty string to omit the header."""
         self.reply: Reply | None = None
-        """The refusal of the model's server that has caused it, for callers who can read that."""
+        """The model server's error response that caused this error, if there is one. Callers of
+        Chat Completions receive that response unchanged."""
 
     def body(self) -> Json:
-        """The member `error` of a response."""
+        """Return the JSON object for the `error` field of the HTTP response."""
         kind = "server_error" if self.status >= 500 else "invalid_request_error"
         kind = "rate_limit_error" if self.status == 429 else kind
         return {"type": kind, "code": self.code, "message": self.message, "param": self.param}
 
 
 class Overflow(ApiError):
-    """The input does not fit the model. The sizes are in the model's tokens, if they are known."""
+    """The error for an input that does not fit the model's context window. `limit` and
+    `prompt_tokens` are counted in the model's tokens, and are None if unknown."""
 
     def __init__(self, advice: str, limit: int | None, prompt_tokens: int | None = None) -> None:
         size = f" of {limit} tokens" if limit else ""
@@ -52,7 +55,7 @@ def invalid(message: str, param: str | None = None) -> ApiError:
 
 
 def unsupported(what: str, advice: str, param: str | None) -> ApiError:
-    """For a feature of OpenAI's own service."""
+    """Build the 400 error for a feature of OpenAI's hosted service that the gateway lacks."""
     message = f"This gateway does not support {what}. {advice}"
     return ApiError(400, "unsupported_parameter", message, param)
 
@@ -71,10 +74,10 @@ def upstream_failed(message: str) -> ApiError:
 
 
 def object_or_empty(value: object) -> Json:
-    """A JSON value if it is an object, and otherwise an empty one."""
+    """Return `value` if it is a dict, and otherwise an empty dict."""
     return value if isinstance(value, dict) else {}
 
 
 def string_or_empty(value: object) -> str:
-    """A JSON value if it is a string, and otherwise an empty one."""
+    """Return `value` if it is a string, and otherwise an empty string."""
     return value if isinstance(value, str) else ""

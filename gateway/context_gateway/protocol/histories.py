@@ -1,6 +1,6 @@
-"""Reads single messages of a history that a request carries.
+"""Helpers that read one message of a request's history.
 
-A history is the messages of Chat Completions, or the items of the Responses API.
+They accept both Chat Completions messages and Responses API items.
 """
 
 from context_gateway.protocol.errors import Json

@@ -1,14 +1,17 @@
-"""Ids that say where their object is stored, so that a gateway needs no index.
+"""Generates and parses ids that encode where their object is stored, so no index is needed.
 
     msg_  CCCCCCCCCCCCCC  DDDDDDDD  NNNNNNNN  0
           chain           digest    nonce     position in the response
 
-In the ids of a response and its output, the digest is that of the input that the client sent, and
-of the nonce. So a client that sends a whole history again names the place where it goes on. Whoever
-holds an id, and an API key for its chain, may read what it names. A call's id stays below OpenAI's
-limit of 40 characters.
+The chain is the stored chat that contains the object. In the ids of a response and its output
+items, the digest is a hash of the client's input and the nonce. So when a client sends its whole
+history again, the ids in it show which stored response it continues.
 
-Ids outlive the erasure of their messages. So a part that is made from text comes from a `Hasher`.
+Anyone who has an id, and an API key with access to its chain, may read that object. The id of a
+tool call stays below OpenAI's limit of 40 characters.
+
+Ids remain after their messages are erased, so any part of an id that is derived from a user's text
+must come from a `Hasher`, which uses a secret.
 """
 
 import re
@@ -21,7 +24,8 @@ import msgspec
 
 CHAIN_CHARS, DIGEST_CHARS = 14, 8
 INPUT, ADDED = "0" * DIGEST_CHARS, "1" * DIGEST_CHARS
-"""In place of the nonce: the input of a response, and an item that was added to a conversation."""
+"""Reserved nonces for the ids of items that the model did not generate. `INPUT` is for the input of
+a response, and `ADDED` is for items added directly to a conversation."""
 
 _DIGITS = string.digits + string.ascii_letters
 _CHAIN = re.compile(f"conv_([0-9A-Za-z]{{{CHAIN_CHARS}}})")
@@ -44,42 +48,47 @@ _PREFIXES = {
 
 
 class Hasher:
-    """Makes hashes of users' text that nobody without the secret can compare with a guess. It is
-    keyed BLAKE2b (RFC 7693, section 2.9)."""
+    """Hashes users' text with a secret, so that nobody without the secret can test a guess of the
+    text against a hash. The algorithm is keyed BLAKE2b (RFC 7693, section 2.9)."""
 
     def __init__(self, secret: bytes) -> None:
         self._key = blake2b(secret, digest_size=32).digest()
 
     def scoped(self, scope: object) -> "Hasher":
-        """A hasher whose results differ for each JSON value `scope`, such as a tenant or a user."""
+        """Derive a separate hasher for `scope`, which is any JSON value such as a tenant or a user.
+        Equal data has different hashes in different scopes."""
         return Hasher(self._key + msgspec.json.encode(scope, order="sorted"))
 
     def short(self, data: bytes) -> str:
-        """`DIGEST_CHARS` letters and digits."""
+        """Return a keyed hash of `data` as `DIGEST_CHARS` letters and digits."""
         digest = blake2b(data, digest_size=8, key=self._key).digest()
         return _base62(int.from_bytes(digest), DIGEST_CHARS)
 
     def long(self, data: bytes) -> str:
-        """24 hexadecimal digits."""
+        """Return a keyed hash of `data` as 24 hexadecimal digits."""
         return blake2b(data, digest_size=12, key=self._key).hexdigest()
 
 
 class Group(NamedTuple):
-    """What the ids of one response, or of one batch of items, have in common."""
+    """The part that is common to all ids of one response, or of one batch of input items."""
 
     chain: str
-    """The id of the context, which is also that of a conversation."""
+    """The id of the stored chat that contains the items. For a conversation, this is also the
+    conversation id."""
     digest: str
     nonce: str
 
     @classmethod
     def of_response(cls, chain: str, input_digest: str, nonce: str) -> "Group":
-        """`input_digest` comes from a `Hasher`. With the nonce, equal inputs get different digests,
-        so nobody can confirm a guess by sending it."""
+        """Build the id group of a response to the input whose keyed hash is `input_digest`.
+
+        The nonce is mixed into the digest, so equal inputs get different digests. Otherwise someone
+        could confirm a guess of the input by sending it and comparing the ids.
+        """
         return cls(chain, digest_text(f"{input_digest}{nonce}".encode()), nonce)
 
     def answers(self, input_digest: str) -> bool:
-        """Whether this is the group of a response to that input."""
+        """Whether these ids belong to a response to the input with the hash `input_digest`."""
         return self == Group.of_response(self.chain, input_digest, self.nonce)
 
     @property
@@ -91,7 +100,8 @@ class Group(NamedTuple):
         return self.nonce not in (INPUT, ADDED)
 
     def item_id(self, kind: str, position: int) -> str:
-        """`kind` is the type of an item, or `call` for a `call_id`."""
+        """Return the id of the item at `position`. `kind` selects the id's prefix: it is the item's
+        type, or "call" for a `call_id`."""
         return f"{_PREFIXES.get(kind, 'msg')}_{self._body}{position}"
 
     @property
@@ -108,7 +118,7 @@ def is_chain(name: str) -> bool:
 
 
 def group_of(name: object) -> Group | None:
-    """None for an id that no gateway has made."""
+    """Parse the id of a response or an item. Returns None if it is not in the gateway's format."""
     found = _ITEM.fullmatch(name) if isinstance(name, str) else None
     return None if found is None else Group(f"conv_{found[1]}", found[2], found[3])
 
@@ -118,7 +128,8 @@ def random_text(chars: int = DIGEST_CHARS) -> str:
 
 
 def digest_text(data: bytes) -> str:
-    """A hash without a secret. It is only for ids and keys, never for the text of a user."""
+    """Return a short hash that uses no secret. Use it only for ids and keys, never for users'
+    text."""
     return _base62(int.from_bytes(blake2b(data, digest_size=8).digest()), DIGEST_CHARS)
 
 

@@ -1,6 +1,7 @@
-"""Checks the items of an input, and compares them with those of earlier requests.
+"""Validates and hashes the input items of the Responses API: messages, tool calls and so on.
 
-The library reads the items. The checks here are for what the gateway itself reads or must refuse.
+The library does the full parsing. The checks here cover only the fields that the gateway reads
+itself, and the features that it must reject.
 """
 
 from collections.abc import Sequence
@@ -21,7 +22,7 @@ RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_outpu
 REFERENCE, COMPACTION = "item_reference", "compaction"
 ADDITIONAL_TOOLS = "additional_tools"
 LOADERS = (ADDITIONAL_TOOLS, "tool_search_output")
-"""Items that give the model more tools."""
+"""The types of the items that make additional tools available to the model."""
 ROLES = ("user", "assistant", "system", "developer")
 
 _NEEDED = {
@@ -31,13 +32,14 @@ _NEEDED = {
     "custom_tool_call": "call_id",
     "custom_tool_call_output": "call_id",
 }
-"""By the type of an item, a string without which the item would be lost."""
+"""Maps an item type to a required string field. Without that field, the item would be lost."""
 
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
 
 def parse_items(given: str | Sequence[Any] | None, param: str) -> list[Json]:
-    """The items, each with its `type`. Raises `ApiError`."""
+    """Validate a request's input, and return it as a list of items that each have a `type`. A
+    string becomes one user message. Raises `ApiError`, which names the input as `param`."""
     if isinstance(given, str):
         return [{"type": "message", "role": "user", "content": given}]
     return [_parse_item(each, f"{param}[{at}]") for at, each in enumerate(given or ())]
@@ -52,7 +54,7 @@ def _parse_item(item: Any, param: str) -> Json:
     except InvalidInputError as error:
         raise invalid(f"{param}: {error}", f"{param}.{error.details['field']}") from None
     _check(kept, param)
-    # Its tools join those of the request, so they must not take room twice.
+    # The item's tools are merged into the request's tools. Hide it so that they do not count twice.
     return kept | {"hidden": True} if kind == ADDITIONAL_TOOLS else kept
 
 
@@ -101,10 +103,13 @@ def loaded_tools(items: Sequence[Json]) -> list[Any]:
 
 
 def envelopes_first(items: Sequence[Json]) -> list[Json]:
-    """The items, with each envelope that came late before the answer that it signs. A window binds
-    reasoning to what follows it."""
+    """Return the items with each trailing envelope moved before the model output that it signs.
+
+    An envelope is a reasoning item that carries a provider's signatures. A stream may deliver it
+    after the output, but the window attaches reasoning to the items that follow it.
+    """
     ordered: list[Json] = []
-    start = 0  # of the model's texts and calls at the end
+    start = 0  # The index at which the trailing run of assistant messages and tool calls begins.
     for item in items:
         if has_envelope(item) and not item.get("summary"):
             ordered.insert(start, item)
@@ -117,8 +122,8 @@ def envelopes_first(items: Sequence[Json]) -> list[Json]:
 
 
 def prefix_digests(seed: object, items: Sequence[Json]) -> list[bytes]:
-    """For each length from 0 on, a hash of `seed` and that many first items. These hashes have no
-    secret, so they must not be stored."""
+    """Return a hash for every prefix of `items`: entry n covers `seed` and the first n items. The
+    hashes use no secret, so they must not be stored."""
     running = blake2b(_canonical(seed), digest_size=16)
     digests = [running.digest()]
     for item in items:
@@ -128,8 +133,11 @@ def prefix_digests(seed: object, items: Sequence[Json]) -> list[bytes]:
 
 
 def output_digest(hasher: Hasher, item: Json) -> str:
-    """A hash of what a model has said in an item. It stays the same if a client writes the item in
-    another way. Empty for reasoning, which clients may drop."""
+    """Hash the content of an output item, to detect later whether a client has changed it.
+
+    The hash ignores differences in formatting, such as whitespace in JSON arguments. Reasoning
+    items get an empty string, because clients may drop them.
+    """
     if item["type"] == "reasoning":
         return ""
     if item["type"] not in (*CALLS, "message"):
@@ -140,12 +148,12 @@ def output_digest(hasher: Hasher, item: Json) -> str:
     try:
         given = msgspec.json.decode(given or "{}") if isinstance(given, str) else given
     except (msgspec.DecodeError, RecursionError):
-        pass  # A client can only send such arguments back as they were.
+        pass  # Clients cannot reformat invalid JSON, so hash the text as it is.
     return hasher.short(_canonical([item.get("namespace"), item.get("name"), given]))
 
 
 def content_text(content: str | list[Json]) -> str:
-    """The text of a message, in either API."""
+    """Return the text of a message's `content`, in the format of either API."""
     if isinstance(content, str):
         return content
     parts = map(object_or_empty, content)
@@ -153,7 +161,8 @@ def content_text(content: str | list[Json]) -> str:
 
 
 def as_listed(item: Json) -> Json:
-    """A stored item with all members that the API's lists have."""
+    """Convert a stored item for an API response, adding the default fields that the API
+    requires."""
     if item["type"] == "reasoning":
         return {"summary": [], **item}
     if item["type"] == ADDITIONAL_TOOLS:
@@ -169,7 +178,8 @@ def as_listed(item: Json) -> Json:
 
 
 def without_logprobs(item: Json) -> Json:
-    """An item of an output as it is stored. They can be a thousand times as large as its text."""
+    """Return an output item with empty `logprobs`, for storing. Log probabilities can be a thousand
+    times as large as the text."""
     if item["type"] != "message":
         return item
     parts = [{**part, "logprobs": []} if "logprobs" in part else part for part in item["content"]]

@@ -1,14 +1,16 @@
-"""Builds the output items of a response, and their events, from the chunks of a model.
+"""Converts a Chat Completions stream into the output items and events of the Responses API.
 
     output = Output(group, tools, model)
     for chunk in chunks:
         send(output.feed(chunk))
     closing = output.finish()       # The caller stores `output.items` before it sends these.
 
-Invariant: a call is only done in `finish`, because clients run a call as soon as it is done.
+Invariant: tool calls are marked as done only in `finish`, because clients run a tool call as soon
+as it is done.
 
-What the items have no place for, such as signatures, goes into envelopes in reasoning items. One
-that comes late stands behind its answer, and `envelopes_first` moves it for the window.
+Data for which the Responses API has no field, such as signatures, is packed into an *envelope*: the
+`encrypted_content` of a reasoning item. An envelope may be emitted after the output that it signs.
+`envelopes_first` corrects that order before a window is built.
 """
 
 import re
@@ -31,11 +33,16 @@ ENDINGS: dict[str, str | None] = {
     **dict.fromkeys(("length", "max_tokens", "model_length", "model_context_window_exceeded"), CUT),
     **dict.fromkeys(("content_filter", "sensitive", "safety", "recitation", "refusal"), FILTERED),
 }
-"""By the model's `finish_reason`, why its response is incomplete. Any other is a failure. Besides
-OpenAI's, they are those of TGI, Together, Mistral and Z.ai, and of proxies to Claude and Gemini."""
+"""Maps a model's `finish_reason` to the reason why the response is incomplete, or to None if it is
+complete. An unlisted `finish_reason` is a failure.
+
+Besides OpenAI's values, the table has those of TGI, Together, Mistral and Z.ai, and of proxies for
+Claude and Gemini.
+"""
 
 OWN_CALL_ID_CHARS_MAX = 64
-"""A longer id of a call carries a signature, which the model wants back."""
+"""The longest tool call id from a model that the gateway replaces with its own id. A longer id
+contains a signature that the model expects back, so it is kept."""
 
 _JSON_STRING = re.compile(r'(?s)"(?>[^"\\]++|\\.)*+"?')
 
@@ -44,29 +51,33 @@ _TEXT_EVENTS = {
     "refusal": ("response.content_part", "response.refusal", "refusal"),
     "summary_text": ("response.reasoning_summary_part", "response.reasoning_summary_text", "text"),
 }
-"""By the type of a part: its events, those of its text, and the name of that."""
+"""Maps the type of a content part to three names: the prefix of the part's events, the prefix of
+its text events, and the field that contains its text."""
 
 
 @dataclass(slots=True)
 class _Open:
-    """An item that may still grow. `kind` is the type of its only part, or of the call."""
+    """An output item that is still being streamed. `kind` is the type of its only content part, or
+    the item's type for a tool call."""
 
     kind: str
     item: Json
     place: Json
-    """The members of an event that name the item."""
+    """The fields that identify this item in a stream event, such as `item_id`."""
     pieces: list[str] = field(default_factory=list)
     logprobs: list[Json] = field(default_factory=list)
 
 
 class Output:
-    """The output of one response. Events lack their `sequence_number`."""
+    """Builds the output items and stream events of one response from the model's chunks. The caller
+    adds the `sequence_number` to each event."""
 
     def __init__(self, group: Group, tools: Tools, model: str) -> None:
         self.items: list[Json] = []
         self.usage: Usage | None = None
         self.incomplete_reason: str | None = None
-        """This and `usage` are set by `finish`."""
+        """Why the response is incomplete, or None if it is complete. `finish` sets this attribute
+        and `usage`."""
         self._group = group
         self._tools = tools
         self._model = model
@@ -74,7 +85,7 @@ class Output:
         self._sent = Envelope({}, {})
         self._text: _Open | None = None
         self._calls: dict[int, _Open] = {}
-        """By their positions in `Answer.calls`."""
+        """The output items of the tool calls, keyed by their index in `Answer.calls`."""
 
     def feed(self, chunk: Json) -> list[Json]:
         self.answer.feed(chunk)
@@ -89,12 +100,14 @@ class Output:
             events += self._add_text("refusal", refusal, [])
         calls = self.answer.calls if delta.get("tool_calls") else []
         for at, call in enumerate(calls):
-            if call.name and (call.arguments or call is not calls[-1]):  # Else the name may grow.
+            # Wait until the name is complete, because it may be streamed in fragments.
+            if call.name and (call.arguments or call is not calls[-1]):
                 events += self._add_to_call(at, call)
         return events
 
     def finish(self) -> list[Json]:
-        """Close all items. Raises `ApiError` if the model has not ended its answer."""
+        """Close all output items, and return their final events. Raises `ApiError` if the stream
+        ended without a known `finish_reason`, or if a completed tool call has no name."""
         calls, ending = self.answer.calls, (self.answer.finish_reason or "").lower()
         if ending not in ENDINGS:
             named = f" with the reason {ending[:50]!r}" if ending else ""
@@ -116,8 +129,11 @@ class Output:
         return events + self._add_envelope()
 
     def _is_cut(self, call: Call) -> bool:
-        """vLLM ends with `tool_calls` also if the tokens ran out inside a call. Other faults in the
-        arguments are left to the app, which tells the model."""
+        """Whether a tool call's arguments were truncated by the output token limit.
+
+        vLLM reports the finish reason `tool_calls` even in that case. Other errors in the arguments
+        are left to the app, which reports them to the model.
+        """
         if text := "".join(call.arguments).strip():
             bare = _JSON_STRING.sub("", text)
             return text.startswith("{") and bare.count("{") > bare.count("}")
@@ -180,12 +196,14 @@ class Output:
         return [added, _done(opened)]
 
     def _envelope(self) -> Json:
-        """The member of a reasoning item with all that no earlier one has. Empty without any."""
+        """Pack the provider-specific fields that were not sent yet, such as signatures, into the
+        `encrypted_content` field for a reasoning item. Returns an empty dict if nothing is new."""
         message, calls = self.answer.message(), self.answer.calls
         fields, ids = foreign_fields(message), [self._call_id(*each) for each in enumerate(calls)]
         own_ids = {call.id: own for call, own in zip(calls, ids, strict=True) if call.id}
         for detail in map(object_or_empty, _list(fields.get("reasoning_details"))):
-            if own := own_ids.get(str(detail.get("id"))):  # OpenRouter names the signed call so.
+            # OpenRouter refers to the signed tool call by its id, which the gateway replaces.
+            if own := own_ids.get(str(detail.get("id"))):
                 detail["id"] = own
         of_calls = dict(zip(ids, map(_call_fields, message.get("tool_calls", ())), strict=True))
         sent, self._sent = self._sent, Envelope(fields, of_calls)
@@ -222,14 +240,17 @@ class Output:
     def _call_id(self, at: int, call: Call) -> str:
         if at in self._calls:
             return str(self._calls[at].item["call_id"])
-        # Kimi's models read their ids, such as `functions.weather:0`.
+        # Keep an id such as `functions.weather:0`, because Kimi's models read it.
         is_needed = ":" in call.id or len(call.id) > OWN_CALL_ID_CHARS_MAX
         return call.id if is_needed else self._group.item_id("call", at)
 
 
 def _asks_for_encryption(tool: Tool) -> bool:
-    """Codex passes such an argument to another agent as OpenAI's cipher, unless the call says that
-    none is encrypted."""
+    """Whether the tool's schema marks an argument as `encrypted`.
+
+    Codex forwards such an argument to another agent as OpenAI ciphertext, unless the tool call
+    states that no argument is encrypted.
+    """
     schema = object_or_empty(tool.definition["function"]["parameters"])
     arguments = object_or_empty(schema.get("properties")).values()
     return any(object_or_empty(each).get("encrypted") for each in arguments)

@@ -1,16 +1,17 @@
-"""Describes a history by hashes, so that its stored copy can be found without any ids.
+"""Hashes a chat history, so that its stored copy can be found even if the request has no ids.
 
     history = History(hasher, messages)
-    history.lookups()               # The metadata by which its context can be listed.
-    history.align(stored_seqs)      # How far the messages of that context are equal to it.
+    history.lookups()               # Metadata filters that find candidate chats in the store.
+    history.align(stored_seqs)      # How many messages of a candidate match the history.
 
-A history is the messages of Chat Completions, or the items of the Responses API. Two messages are
-equal if they have the same `essence`. System messages at the beginning are not compared, because
-apps put the time into them.
+A history is a list of Chat Completions messages or Responses API items. Two messages count as equal
+if `essence` normalizes them to the same value. Leading system messages are not compared, because
+apps put the current time into them.
 
-The *fingerprint* of a message is a keyed hash of its essence and of the fingerprint before it. So
-one equal fingerprint proves that all messages up to there are equal. A *turn* is an answer of the
-model, with the messages since the answer before it.
+The *fingerprint* of a message is a keyed hash of the normalized message and of the previous
+fingerprint. So one matching fingerprint proves that all messages up to that point match. An
+*answer* is a run of consecutive messages from the model. A *turn* is an answer together with the
+messages since the previous answer.
 """
 
 from bisect import bisect_right
@@ -27,20 +28,22 @@ from context_gateway.protocol.histories import is_system, text_of
 from context_gateway.protocol.ids import Hasher
 
 FINGERPRINT = "gateway:fingerprint"
-"""In the metadata of a stored item."""
+"""The metadata key for a stored item's fingerprint: a hash of the item and all items before it."""
 OPENING = "gateway:opening"
-"""In the metadata of a context: the fingerprint of its second answer."""
+"""The metadata key under which a stored chat keeps a hash of its first two turns."""
 TURN_PREFIX = "gateway:turn:"
-"""In the metadata of a context: with the hash of a recent turn, the name of a field that is
-true."""
+"""The prefix of the metadata keys by which a stored chat is found. The rest of each key is the hash
+of a recent turn, and the value is true."""
 
 TURNS_KEPT, TURN_FIELDS_MAX = 4, 128
-"""The number of its newest turns by which a chat can be found, and of all such fields in a context.
-Each of its branches has its own newest turns, and may be another caller's chat."""
+"""How many of a history's newest turns are indexed in its stored chat's metadata, and the maximum
+number of indexed turns per stored chat. The maximum is higher because each branch has its own
+newest turns, and may belong to another caller."""
 TURNS_TRIED = 16
-"""The number of a history's newest turns that are looked up. The store may have missed some."""
+"""How many of a history's newest turns are looked up to find its stored chat. One is not enough,
+because the latest turns may not have been recorded."""
 STARTS_TRIED = 100
-"""The number of stored messages that are tried as the first one of a history."""
+"""The maximum number of positions in a stored chat that are tried as the start of a history."""
 
 _NOT_COMPARED = frozenset({"id", "status", "cache_control", "metadata", "hidden"})
 _canonical = msgspec.json.Encoder(order="sorted").encode
@@ -48,30 +51,34 @@ _canonical = msgspec.json.Encoder(order="sorted").encode
 
 @dataclass(frozen=True, slots=True)
 class Alignment:
-    """One way in which the beginning of a history equals stored messages."""
+    """One way in which the first messages of a request's history match the messages of a stored
+    chat."""
 
     origin: str
-    """The fingerprint of the stored message before the history; empty if there is none."""
+    """The fingerprint of the stored message just before the history starts, or an empty string if
+    the history starts at the beginning of the stored chat."""
     fingerprints: list[str]
-    """Those of all messages of the history, counted from `origin`."""
+    """The fingerprint (running hash) of every message in the history, continuing from `origin`."""
     messages: int
+    """The number of messages at the start of the history that match stored messages."""
     answers: int
-    """So many first messages of the history are stored, and so many answers are among them."""
+    """The number of model answers among the matching messages."""
 
 
 class History:
-    """The hashes of a list of messages. Never raises, whatever fields the messages have."""
+    """A list of messages with the hashes that are needed to find it in the store. Malformed
+    messages never cause an exception."""
 
     def __init__(self, hasher: Hasher, messages: Sequence[Json]) -> None:
         self.hasher, self.messages = hasher, messages
         self.prompt = [*takewhile(is_system, messages)]
-        """The system messages at its beginning."""
+        """The system messages at the start of the history."""
         self._digests = [""] * len(self.prompt) + _digests(hasher, messages[len(self.prompt) :])
         self.answer_ends = _answer_ends(messages)
-        """For each answer, the position after its last message."""
+        """For each answer of the model, the index just after its last message."""
 
     def extended(self, answer: Sequence[Json]) -> "History":
-        """This history with the model's new messages."""
+        """Return a copy of this history with the model's new messages appended."""
         longer = copy(self)
         longer.messages = [*self.messages, *answer]
         longer._digests = self._digests + _digests(self.hasher, answer)
@@ -79,24 +86,29 @@ class History:
         return longer
 
     def since(self, start: int) -> "History":
-        """This history without its messages before the position `start`."""
+        """Return a copy of this history without the messages before index `start`."""
         shorter = copy(self)
         shorter.messages, shorter._digests = self.messages[start:], self._digests[start:]
         shorter.prompt, shorter.answer_ends = [], _answer_ends(shorter.messages)
         return shorter
 
     def is_compared(self, position: int) -> bool:
-        """False for the system prompt and for reasoning."""
+        """Whether the message at `position` counts when histories are compared. The system prompt
+        and reasoning do not count."""
         return bool(self._digests[position])
 
     def fingerprints(self, before: str = "", start: int = 0) -> list[str]:
-        """Those of the messages from `start` on, if they follow the fingerprint `before`. A message
-        that is not compared repeats the fingerprint before it."""
+        """Return the fingerprint (running hash) of each message from index `start` on.
+
+        `before` is the fingerprint of the preceding message. A message that is not compared, such
+        as reasoning, repeats the previous fingerprint.
+        """
         return [*self._fingerprints(before, start)]
 
     def with_fingerprints(self, before: str, start: int) -> tuple[list[Json], str]:
-        """The messages from `start` on with their `fingerprints` in their metadata, and the last
-        fingerprint."""
+        """Return the messages from index `start` on, each with its fingerprint (running hash) in
+        its metadata, and the last fingerprint. `before` is the fingerprint of the preceding
+        message."""
         fingerprints, messages = self.fingerprints(before, start), [*self.messages[start:]]
         for at, fingerprint in enumerate(fingerprints):
             if self.is_compared(start + at):
@@ -104,33 +116,37 @@ class History:
         return messages, fingerprints[-1] if fingerprints else before
 
     def turn_fields(self, count: int) -> list[str]:
-        """The names in a context's metadata that stand for the newest turns, the oldest first."""
+        """Return the metadata keys that index the newest `count` turns, oldest first."""
         turns = [*pairwise([0, *self.answer_ends])][-count:]
         digests = ("".join(self._digests[start:end]).encode() for start, end in turns)
         return [TURN_PREFIX + self.hasher.short(each) for each in digests]
 
     def answer_pairs(self) -> list[str]:
-        """A hash for each of the last two pairs of neighbouring answers, the older first. They stay
-        the same when an app rewrites the question between them."""
+        """Return a hash for each of the last two pairs of consecutive model answers, older first.
+        These hashes stay the same when an app rewrites the question between two answers."""
         answers = [self._digests[end - 1] for end in self.answer_ends[-3:]]
         return [first + second for first, second in pairwise(answers)]
 
     def opening(self) -> str | None:
-        """The fingerprint of the second answer, if there is one. Many chats share a first turn."""
+        """Return a hash of the history up to the end of the model's second answer, or None if there
+        are fewer answers. The first turn alone would not do, because many chats share it."""
         if len(self.answer_ends) < 2:
             return None
         return next(islice(self._fingerprints("", 0), self.answer_ends[1] - 1, None))
 
     def lookups(self) -> list[Json]:
-        """Filters for a list of contexts, any of which may find this chat. The likeliest first."""
+        """Return metadata filters that may find this chat in the store, the most likely first."""
         found: list[Json] = [{name: True} for name in reversed(self.turn_fields(TURNS_TRIED))]
         if opening := self.opening():
             found.insert(1, {OPENING: opening})
         return found
 
     def metadata_patch(self, metadata: Json, *, is_whole: bool) -> Json:
-        """The merge patch after which a context with this metadata is found by the next request.
-        `is_whole`: the history begins where the stored chat does."""
+        """Return the JSON merge patch that indexes this history in a stored chat's `metadata`, so
+        that the next request finds the chat.
+
+        `is_whole` is true if the history starts at the beginning of the stored chat.
+        """
         own = self.turn_fields(TURNS_TRIED)
         newest = own[-TURNS_KEPT:]
         present = [name for name in metadata if name.startswith(TURN_PREFIX)]
@@ -143,8 +159,11 @@ class History:
         return patch
 
     def align(self, stored: Mapping[str, int]) -> Iterator[Alignment]:
-        """The ways in which this history may lie in a context, of which `stored` has the seqs by
-        fingerprint. An app may send its whole chat, or only its last turns."""
+        """Yield each way in which this history matches a stored chat.
+
+        `stored` maps the fingerprints of the stored messages to their sequence numbers. A match may
+        start in the middle of the stored chat, because some apps send only their last turns.
+        """
         whole = self.fingerprints()
         for position in reversed(range(len(whole))):
             if self._digests[position] and whole[position] in stored:
@@ -173,13 +192,17 @@ class History:
 
 
 def without_fingerprint(item: Json) -> Json:
-    """The item as it was before `History.with_fingerprints`. Items have no other metadata."""
+    """Return the item without the metadata that `History.with_fingerprints` added. Items have no
+    other metadata."""
     return {name: item[name] for name in item if name != "metadata"} if "metadata" in item else item
 
 
 def essence(message: Json) -> Json | None:
-    """The message without all that an app may change when it sends it again, such as ids and
-    thoughts. It is a valid message itself. None if nothing is left, as for reasoning."""
+    """Normalize a message for comparison, removing what an app may change when it sends the message
+    again, such as ids and reasoning.
+
+    The result is still a valid message. Returns None if nothing remains, as for a reasoning item.
+    """
     if message.get("type") == "reasoning":
         return None
     if message.get("role") == "assistant":
@@ -214,7 +237,8 @@ def _plain_call(call: Any) -> Any:
 
 
 def _plain_arguments(arguments: Any) -> Any:
-    """Apps parse the arguments of a call, and write them again in their own way."""
+    """Normalize a tool call's JSON arguments, because apps parse them and serialize them
+    differently."""
     if arguments and not isinstance(arguments, str):
         return arguments
     try:
@@ -224,7 +248,8 @@ def _plain_arguments(arguments: Any) -> Any:
 
 
 def _plain_content(content: Any) -> Any:
-    """A list of texts is the same as its text. Apps move `cache_control` at each request."""
+    """Normalize message content for comparison. A list of text parts becomes one string, and
+    `cache_control` is removed, because apps move it with each request."""
     if not (isinstance(content, list) and all(isinstance(part, dict) for part in content)):
         return content
     if all(isinstance(part.get("text"), str) for part in content):
@@ -233,12 +258,13 @@ def _plain_content(content: Any) -> Any:
 
 
 def _digests(hasher: Hasher, messages: Sequence[Json]) -> list[str]:
-    """Empty for a message without an essence."""
+    """Return a hash of each normalized message, or an empty string if the message is not
+    compared."""
     return [hasher.long(_canonical(kept)) if kept else "" for kept in map(essence, messages)]
 
 
 def _answer_ends(messages: Sequence[Json]) -> list[int]:
-    """Neighbouring messages of the model are one answer."""
+    """Return the index just after each run of consecutive messages from the model."""
     ends, end = [], 0
     for is_answer, run in groupby(messages, _is_from_model):
         end += len([*run])

@@ -1,7 +1,7 @@
-"""Reads what a server of Chat Completions says about its limits: in errors, and in its models.
+"""Extracts a model's limits from a Chat Completions server's errors and its list of models.
 
-Each server has its own words for a prompt that is too long. These patterns only save a guess: any
-other 400 also gets a second try (`limits`).
+Each server words its "prompt too long" error differently. The patterns here only avoid guessing:
+the `limits` module also retries with a smaller prompt after an unrecognized 400.
 """
 
 import re
@@ -26,21 +26,24 @@ _PROMPT = re.compile(
 )
 _IMAGES = re.compile(r"(?:at most|more than|maximum of|up to|only) (\d{1,4}) image", re.IGNORECASE)
 _LIMIT_NAMES = ("max_model_len", "max_input_tokens", "context_length", "context_window")
-"""In a list of models: those of vLLM and SGLang, LiteLLM, OpenRouter, and Groq."""
+"""The fields for a model's context length in `/v1/models`, as used by vLLM and SGLang, LiteLLM,
+OpenRouter, and Groq, in that order."""
 
 TEXT_CHARS_MAX = 2_000
-"""How much of an error is read. Some servers quote the whole request."""
+"""The maximum number of characters read from an error. Some servers quote the whole request."""
 
 
 def error_text(body: Any) -> str:
-    """The message in the body of an error, or in its member `error`."""
+    """Extract the message from an error response body, looking inside nested `error` and `message`
+    fields. The result is truncated to `TEXT_CHARS_MAX` characters."""
     while isinstance(body, dict) and (inner := body.get("error") or body.get("message")):
         body = inner
     return str(body)[:TEXT_CHARS_MAX]
 
 
 def as_overflow(body: Any) -> Overflow | None:
-    """The error, if it says that the input is too long. It has the sizes that the server names."""
+    """Return an `Overflow` if the error body says that the input is too long, and otherwise None.
+    The result includes the limit and the prompt size if the server states them."""
     error = body.get("error", body) if isinstance(body, dict) else {}
     fields, text = error if isinstance(error, dict) else {}, error_text(body)
     limit, prompt = _LIMIT.search(text), _PROMPT.search(text)
@@ -54,15 +57,16 @@ def as_overflow(body: Any) -> Overflow | None:
 
 
 def images_allowed(text: str) -> int | None:
-    """The number of images to try after an error with this text; None if it is not about them."""
+    """Return how many images to send in a retry after the error message `text`, or None if the
+    error is not about images."""
     if named := _IMAGES.search(text):
         return int(named[1])
     return 1 if re.search("image|picture", text, re.IGNORECASE) else None
 
 
 def listed_limit(models: list[Json], name: str) -> int | None:
-    """The context length that a list of models gives for one, in tokens. llama-server has one
-    model, and takes any name for it."""
+    """Return the context length in tokens that a `/v1/models` list gives for the model `name`, or
+    None. For llama-server any name matches, because it serves its single model under every name."""
     for model in models:
         meta = model.get("meta")
         own = _count(meta.get("n_ctx")) if isinstance(meta, dict) else None

@@ -1,4 +1,4 @@
-"""Makes the events of a stream for a response that is stored."""
+"""Recreates the stream events of a stored response, to answer a repeated request."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,8 @@ _PARTS = {
     "refusal": ("content_part", "refusal", "refusal"),
     "summary_text": ("reasoning_summary_part", "reasoning_summary_text", "text"),
 }
-"""By the type of a part: its events, those of its text, and the name of that."""
+"""Maps the type of a content part to three names: the prefix of the part's events, the prefix of
+its text events, and the field that contains its text."""
 _CALLS = {
     "function_call": ("function_call_arguments", "arguments"),
     "custom_tool_call": ("custom_tool_call_input", "input"),
@@ -17,7 +18,8 @@ _CALLS = {
 
 
 def replayed_events(response: Json) -> list[Json]:
-    """Each text comes in one delta. The events lack their `sequence_number`."""
+    """Return the stream events for a finished response, with each text in a single delta. The
+    caller adds the `sequence_number` to each event."""
     begun = {**response, "status": "in_progress", "output": []}
     begun |= dict.fromkeys(("completed_at", "incomplete_details", "usage"))
     events = [_event(kind, response=begun) for kind in ("created", "in_progress")]

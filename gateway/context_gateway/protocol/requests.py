@@ -1,4 +1,4 @@
-"""Reads the body of `POST /v1/responses`, and says what the model and the caller get of it."""
+"""Parses `POST /v1/responses`, and derives the model's options and the fields to echo back."""
 
 import json
 from dataclasses import dataclass, replace
@@ -17,11 +17,12 @@ Metadata = Annotated[dict[str, str], Meta(max_length=16)]
 Shape = TypeVar("Shape")
 
 SETTING_BYTES_MAX = 2 << 20
-"""For all of a request but its history. That is half a million tokens, of which fitting makes
-several copies, and which a stream repeats three times."""
+"""The maximum size of a request without its history, so mainly of its tools and instructions. That
+is about half a million tokens. Fitting copies this data several times, and a stream repeats it
+three times."""
 
 USER_CHARS_MAX = 1_000
-"""A longer name of a user or a session is stored as its hash."""
+"""The longest user or session name that is stored as it is. A longer name is stored as its hash."""
 
 
 class Named(msgspec.Struct):
@@ -39,7 +40,8 @@ class Reasoning(msgspec.Struct):
 
 
 class Sampling(msgspec.Struct, omit_defaults=True):
-    """Options that the model gets as they are. Those behind `top_p` are for `extra_body`."""
+    """Sampling options that are passed to the model unchanged. The fields after `top_p` are
+    extensions, which clients send through the SDK's `extra_body`."""
 
     temperature: float | None = None
     top_p: float | None = None
@@ -54,7 +56,7 @@ class Sampling(msgspec.Struct, omit_defaults=True):
 
 
 class Body(Sampling):
-    """Other members have no effect."""
+    """The JSON body of `POST /v1/responses`. Fields that are not declared here are ignored."""
 
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     input: str | list[Any] | None = None
@@ -82,7 +84,7 @@ class Body(Sampling):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A valid request for a response."""
+    """A validated Responses API request."""
 
     body: Body
     model: str
@@ -99,7 +101,8 @@ class Request:
 
     @property
     def names_stored(self) -> bool:
-        """Whether it refers to anything that the store has, and so does not carry its history."""
+        """Whether the request refers to stored data, such as a conversation or a previous response,
+        instead of containing its whole history."""
         is_named = any(item["type"] in (REFERENCE, COMPACTION) for item in self.items)
         return is_named or bool(self.conversation or self.body.previous_response_id)
 
@@ -110,27 +113,30 @@ class Request:
 
     @property
     def is_private(self) -> bool:
-        """Whether its chat must stay out of recall."""
+        """Whether the request excludes its chat from recall, the store's search of past chats."""
         return (self.body.metadata or {}).get("memory") == "false"
 
     def with_loaded(self, loaded: list[Any]) -> "Request":
-        """With the tools that all items of its chat have loaded. Raises `ApiError`."""
+        """Return a copy of the request whose tools include `loaded`: the tools that items of the
+        chat have added, for example by a tool search. Raises `ApiError` for an invalid tool."""
         choice, tools = _parse_tools(self.body, loaded)
         return replace(self, tools=tools, tool_choice=choice, loads_tools=bool(loaded))
 
     def chat_metadata(self) -> Json:
-        """For the context of a new chain."""
+        """Return the metadata for a stored chat that this request creates, including the user."""
         given = {
             name: value for name, value in (self.body.metadata or {}).items() if name != "user"
         }
         return given | ({"user": self.user} if self.user else {})
 
     def settings(self) -> Body:
-        """The fields that the requests of one chat have in common."""
+        """Return the request fields that stay the same throughout a chat: everything except
+        `input`, `stream` and `max_output_tokens`."""
         return msgspec.structs.replace(self.body, input=None, stream=None, max_output_tokens=None)
 
     def options(self, *, has_tools: bool) -> Json:
-        """The members of the request to the model, except its input and its size."""
+        """Translate the request's options into Chat Completions fields. The messages, the tools and
+        the output token limit are not included."""
         body = self.body
         options: Json = msgspec.to_builtins(msgspec.convert(body, Sampling, from_attributes=True))
         if has_tools and self.tool_choice != "auto":
@@ -147,7 +153,7 @@ class Request:
         return {**options, "model": self.model}
 
     def echo(self) -> Json:
-        """The members of a response that repeat its request, with OpenAI's defaults."""
+        """Return the fields that a response repeats from its request, with OpenAI's defaults."""
         body, text = self.body, self.body.text or Text()
         function = {"description": None, "parameters": None, "strict": False}
         return {
@@ -184,14 +190,15 @@ class Request:
 
 
 def decode(data: bytearray, shape: type[Shape]) -> Shape:
-    """The JSON of a body. Raises `ApiError`."""
+    """Decode a JSON request body as the type `shape`. Raises `ApiError` if the body is invalid."""
     try:
         try:
             return msgspec.json.decode(data or b"{}", type=shape)
         except msgspec.DecodeError as error:
             if isinstance(error, msgspec.ValidationError) or b"\\ud" not in data:
                 raise
-            # JavaScript may cut a text inside an emoji, and the half stays in the history.
+            # JavaScript apps may truncate text in the middle of an emoji. The lone surrogate then
+            # stays in their history, so replace it instead of rejecting every later request.
             text = json.dumps(json.loads(data), ensure_ascii=False)
             mended = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
             return msgspec.json.decode(mended, type=shape)
@@ -204,7 +211,8 @@ def decode(data: bytearray, shape: type[Shape]) -> Shape:
 
 
 def parse_request(data: bytearray, truncation: Truncation) -> Request:
-    """`truncation` is for a request that names none. Raises `ApiError`."""
+    """Parse and validate a Responses API request. `truncation` is the default for a request that
+    does not set it. Raises `ApiError`."""
     body = decode(data, Body)
     if body.background:
         raise unsupported(
@@ -228,11 +236,13 @@ def parse_request(data: bytearray, truncation: Truncation) -> Request:
 
 
 def as_name(given: object) -> str | None:
-    """The name of a user or a session as a text. Different values give different names, except that
-    42 and "42" are one, as in the store. None for null and for an empty text."""
+    """Convert a user or session identifier to a string, or to None if it is null or empty.
+
+    Different values give different strings, except that 42 and "42" are equal, as in the store.
+    """
     if given is None or given == "":
         return None
-    if isinstance(given, str):  # A header may have bytes that are no UTF-8.
+    if isinstance(given, str):  # A header may contain bytes that are not valid UTF-8.
         name = given.encode(errors="backslashreplace").decode()
     else:
         name = msgspec.json.encode(given, order="sorted").decode()
@@ -240,7 +250,7 @@ def as_name(given: object) -> str | None:
 
 
 def check_setting_size(value: object) -> None:
-    """Raises `ApiError` for tools or other settings above their limit."""
+    """Raise `ApiError` if tools or other settings take more than `SETTING_BYTES_MAX` as JSON."""
     if len(msgspec.json.encode(value)) > SETTING_BYTES_MAX:
         text = f"Tools and instructions may have {SETTING_BYTES_MAX:,} bytes. Send fewer tools."
         raise ApiError(413, "request_too_large", text, "tools")

@@ -1,4 +1,4 @@
-"""Turns the tools of a request into functions, the only kind that Chat Completions has."""
+"""Converts Responses API tools to function tools, the only kind that Chat Completions has."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -11,26 +11,31 @@ _CUSTOM_PARAMETERS = {
     "properties": {"input": {"type": "string"}},
     "required": ["input"],
 }
-"""The store writes the call of a custom tool with this one argument too."""
+"""The parameter schema for a custom (free-text) tool that is presented to the model as a function.
+The store renders past calls of custom tools with the same single argument."""
 
 
 class Tool(NamedTuple):
-    """A tool as the caller knows it, and its `definition` for the model."""
+    """A tool's name and kind in the caller's request, with the function `definition` that is sent
+    to the model."""
 
     name: str
     namespace: str | None
     kind: str
-    """function, custom or tool_search."""
+    """The tool's type in the Responses API: "function", "custom" or "tool_search"."""
     definition: Json
 
 
 Tools = dict[str, Tool]
-"""By the name that the model calls."""
+"""A request's tools, keyed by the function name that the model sees."""
 
 
 def parse_tools(given: Sequence[Json], loaded: Sequence[Any]) -> Tools:
-    """The tools of a request, and those that items have `loaded`. A later definition replaces an
-    earlier one. Raises `ApiError` for a tool that the provider would have to run."""
+    """Convert the request's tools, and the tools that input items have `loaded`, to functions.
+
+    A later definition replaces an earlier one with the same name. Raises `ApiError` for a hosted
+    tool, which the provider would have to run.
+    """
     tools: Tools = {}
     for at, tool in enumerate([*given, *map(object_or_empty, loaded)]):
         param = f"tools[{at}]" if at < len(given) else "input"
@@ -43,20 +48,22 @@ def parse_tools(given: Sequence[Json], loaded: Sequence[Any]) -> Tools:
 
 
 def _is_search_of_codex(tool: Json) -> bool:
-    """Codex offers it to every provider."""
+    """Whether this is Codex's web search tool. Codex sends it to every provider, so the gateway
+    skips it instead of rejecting the request."""
     return tool.get("type") == "web_search" and "external_web_access" in tool
 
 
 def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
     kind = tool.get("type") if isinstance(tool, dict) else None
     if kind == "tool_search" and tool.get("execution") == "client":
-        tool = {**tool, "name": kind}  # as the library names its calls
+        tool = {**tool, "name": kind}  # The library uses this name for tool search calls.
     elif kind not in ("function", "custom"):
         what = f"hosted tools such as {str(kind)[:50]!r}"
         raise unsupported(what, "Define a function, and run it in your app.", param)
     if not isinstance(name := tool.get("name"), str) or not name:
         raise invalid(f"{param} needs a name. It is not nested in `function` here.", param)
-    called = qualified_name(namespace, name)  # The library names the calls of a window so.
+    # The library uses the same name for past calls in the window.
+    called = qualified_name(namespace, name)
     if (other := tools.get(called)) and other.name != name:
         raise invalid(f"Two tools would have the name {called} for the model. Rename one.", param)
     function = {"name": called, "description": tool.get("description") or ""}
@@ -73,7 +80,8 @@ def _add(tools: Tools, tool: Any, namespace: str | None, param: str) -> None:
 
 
 def parse_choice(choice: str | Json, tools: Tools) -> tuple[str | Json, Tools]:
-    """The `tool_choice` of Chat Completions, and the tools that it allows. Raises `ApiError`."""
+    """Translate `tool_choice` for Chat Completions, and return it with the tools that it allows.
+    Raises `ApiError` if it names an unknown or ambiguous tool."""
     if isinstance(choice, str):
         return choice, tools
     if choice.get("type") == "allowed_tools" and isinstance(choice.get("tools"), list):
@@ -96,6 +104,6 @@ def _chosen(tools: Tools, choice: Json) -> str | None:
 
 
 def tools_named(tools: Tools, name: str) -> list[str]:
-    """The keys of the tools that a name may stand for. Prompts name a tool without its namespace,
-    so models do too."""
+    """Return the keys of all tools that `name` may refer to. Models may omit a tool's namespace,
+    because prompts do."""
     return [name] if name in tools else [key for key, tool in tools.items() if tool.name == name]

@@ -1,6 +1,7 @@
-"""The HTTP API.
+"""The gateway's HTTP API.
 
     app = make_app(settings)        # In a running event loop. It closes what it has opened.
 
-`app` has what all requests share. `responses` and `conversations` have the handlers.
+`app` has the middleware, and `calls` has the helpers that handlers share. `completions`,
+`responses` and `conversations` have the handlers.
 """

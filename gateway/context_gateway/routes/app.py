@@ -1,4 +1,4 @@
-"""The application: who may call, what an error looks like, and the routes about the gateway."""
+"""Builds the aiohttp application: authentication, error responses, models, health and metrics."""
 
 import asyncio
 import ipaddress
@@ -27,7 +27,7 @@ from context_gateway.settings import Settings
 ADMISSION = web.AppKey("admission", Admission)
 
 WITHOUT_STORE = ("/v1/chat/completions", "/v1/responses", "/v1/responses/input_tokens")
-"""With the list of models, the routes that work without a store."""
+"""The API routes that work without a store, in addition to `/v1/models`."""
 
 routes = web.RouteTableDef()
 
@@ -40,7 +40,8 @@ def make_app(settings: Settings) -> web.Application:
                 task.cancel()
 
     async def drain(app: web.Application) -> None:
-        """At the end of the time, answers end as after a failure of the model's server."""
+        """Wait for the shutdown grace period, and then abort the model calls that are still
+        running."""
         await asyncio.sleep(settings.drain_s)
         await app[SERVICES].upstream.close()
 
@@ -76,11 +77,11 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
     if not request.path.startswith("/v1/") or request.match_info.http_exception is not None:
         return await handler(request)
     services = request.app[SERVICES]
-    # A node on this machine needs no key, so any web page could use it through the gateway.
+    # A local store needs no API key, so any web page could otherwise use it through the gateway.
     if "Origin" in request.headers:
         raise ApiError(403, "browser_refused", "Call the gateway from your server, not a browser.")
     if services.tenants is not None:
-        # Before the body is read: parsing a large one would stall all other callers.
+        # Check the key before reading the body, because parsing a large body stalls other callers.
         request[TENANT] = await services.tenants.check(
             bearer_key(request),
             needs_store=request.path.startswith(("/v1/responses", "/v1/conversations")),
@@ -102,20 +103,21 @@ async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
     length = None if "Content-Encoding" in request.headers else request.content_length
     length = length if request.body_exists else 0
-    # Without a store the keys are not checked, so all callers have one share.
+    # Without a store, API keys are not verified, so all callers share one memory quota.
     key_id, pieces = request[TENANT].key.id if TENANT in request else "", request.content.iter_any()
     async with request.app[ADMISSION].admitted(key_id, length, pieces) as request[BODY]:
         response = await handler(request)
-        with suppress(ConnectionError):  # The caller has gone.
+        with suppress(ConnectionError):  # The caller has disconnected.
             await response.prepare(request)
             await written(request, response.write_eof(), response.content_length or 0)
         if isinstance(response, web.Response):
-            response.body = None  # An idle connection keeps its last response.
+            response.body = None  # Free the body: an idle connection keeps its last response.
         return response
 
 
 def _is_local(request: web.Request) -> bool:
-    """A web page can give its own name a local address, so the header `Host` counts too."""
+    """Whether the request comes from this machine and is addressed to it. The `Host` header is
+    checked too, because a web page can point its own domain at a local address (DNS rebinding)."""
     return _is_loopback(request.remote or "") and _is_loopback(request.url.host or "")
 
 
@@ -148,7 +150,8 @@ async def live(request: web.Request) -> web.Response:
 
 @routes.get("/health/dependencies")
 async def dependencies(request: web.Request) -> web.Response:
-    """The problems that the last checks of the model's server and of the store have found."""
+    """Report the problems found by the latest health checks of the model server and the store. The
+    status is 503 if there are any."""
     services = request.app[SERVICES]
     check = services.store_check
     problems = {"upstream": services.upstream.problem, "store": check.problem if check else None}

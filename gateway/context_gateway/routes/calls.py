@@ -1,4 +1,4 @@
-"""What the handlers share: their services, errors in OpenAI's shape, and pages of items."""
+"""Helpers that the route handlers share: reading requests, writing responses, errors and paging."""
 
 import asyncio
 import logging
@@ -24,38 +24,44 @@ logger = logging.getLogger(__name__)
 
 PAGE_ITEMS, PAGE_ITEMS_MAX = 20, 100
 WRITE_S, WRITE_BYTES_PER_S = 30.0, 64 << 10
-"""A caller must take a piece of a response within this time, plus its length at this rate."""
+"""The timeout for one write to a caller: `WRITE_S` seconds, plus the time to transfer the data at
+`WRITE_BYTES_PER_S`."""
 
 Result = TypeVar("Result")
 
 
 SERVICES = web.AppKey("services", Services)
 TENANT = web.RequestKey("tenant", Tenant)
-"""Absent without a store."""
+"""The request key for the caller's `Tenant`. It is not set if the gateway has no store."""
 BODY = web.RequestKey("body", bytearray)
 
 
 async def parsed(request: web.Request, parse: Callable[[bytearray], Result]) -> Result:
-    """What `parse` makes of the request's body, which is gone afterwards."""
+    """Parse the request body with `parse`, and then free the raw bytes. Call it once per
+    request."""
     found = await in_thread_if_large(lambda: parse(request[BODY]))
     request[BODY].clear()
     return found
 
 
 def bearer_key(request: web.Request) -> str:
-    """The caller's API key; empty if it has sent none."""
+    """Return the API key from the `Authorization` header, or an empty string if there is none."""
     scheme, _, key = request.headers.get("Authorization", "").partition(" ")
     return key if scheme.lower() == "bearer" else ""
 
 
 def answering(request: web.Request) -> AbstractAsyncContextManager[None]:
-    """`Tenant.answering`. Without a store, only the model's server has limits."""
+    """Return a context manager that checks the API key's permission and limit for a model call.
+    Without a store it does nothing, so only the model server's limits apply."""
     return request[TENANT].answering() if TENANT in request else nullcontext()
 
 
 async def written(request: web.Request, writing: Awaitable[None], size_bytes: int) -> None:
-    """Wait for a write of the response. If the caller has stopped reading, close the connection and
-    raise `ConnectionError`, so that the request does not keep its memory and its model call."""
+    """Await a write to the caller, with a timeout.
+
+    If the caller has stopped reading, this closes the connection and raises `ConnectionError`, so
+    that the request releases its memory and its model call.
+    """
     try:
         async with asyncio.timeout(WRITE_S + size_bytes / WRITE_BYTES_PER_S):
             await writing
@@ -67,7 +73,8 @@ async def written(request: web.Request, writing: Awaitable[None], size_bytes: in
 
 
 async def write(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
-    """Send a piece of a stream. Raises `ConnectionError`, as `written` does."""
+    """Write `data` to a streaming response. Raises `ConnectionError` if the caller has disconnected
+    or stopped reading."""
     await written(request, response.write(data), len(data))
 
 
@@ -78,7 +85,8 @@ def respond(body: Json, status: int = 200) -> web.Response:
 
 
 def attempt_of(request: web.Request) -> Attempt:
-    """Its `body` is still empty."""
+    """Read a request's idempotency key and retry count from its headers. The result's `body` hash
+    is not filled in yet."""
     if TENANT not in request:
         return Attempt()
     given = request.headers.get("Idempotency-Key", "")
@@ -88,7 +96,8 @@ def attempt_of(request: web.Request) -> Attempt:
 
 
 def as_api_error(error: Exception) -> ApiError:
-    """What the caller gets for any error. A bug is logged."""
+    """Convert any exception to the error that the caller receives. Unexpected exceptions are
+    logged."""
     match error:
         case ApiError():
             return error
@@ -120,7 +129,7 @@ def as_api_error(error: Exception) -> ApiError:
             text = "The store of conversations is unavailable. Send the request again."
             return ApiError(503, "store_unavailable", text, None, "1")
         case contextstore.ContextStoreError():
-            # The SDKs would retry a 409.
+            # Avoid the status 409, which the SDKs would retry.
             status = 400 if error.status in (409, 422) else error.status or 502
             return ApiError(
                 status, error.code or "store_error", error.server_message or error.message
@@ -130,11 +139,12 @@ def as_api_error(error: Exception) -> ApiError:
 
 
 async def item_page(request: web.Request, chain: Chain, head_seq: int) -> web.Response:
-    """The page that the query asks for, of the items of the branch that ends at `head_seq`."""
+    """Respond with one page of a stored chat's items, from the branch that ends at the message
+    `head_seq`. The query parameters `limit`, `order` and `after` select the page."""
     limit, is_descending = _paging(request)
     low, high = 0, head_seq
     if after := request.query.get("after"):
-        # An item that was deleted while the client turned pages still has its place.
+        # An item that was erased while the client was paging still works as a cursor.
         if (cursor := await chain.message(after, media="reference")) is None:
             raise not_found("item", after, "after")
         seq = cursor["seq"]
@@ -144,7 +154,8 @@ async def item_page(request: web.Request, chain: Chain, head_seq: int) -> web.Re
 
 
 def page_of(request: web.Request, items: list[Json]) -> web.Response:
-    """The page that the query asks for, of items that are given with the oldest first."""
+    """Respond with one page of `items`, which must be ordered oldest first. The query parameters
+    `limit`, `order` and `after` select the page."""
     limit, is_descending = _paging(request)
     items = items[::-1] if is_descending else items
     if after := request.query.get("after"):
@@ -167,7 +178,7 @@ def item_list(items: list[Json], *, has_more: bool = False) -> Json:
 
 
 def _paging(request: web.Request) -> tuple[int, bool]:
-    """The size of the page, and whether the newest item comes first."""
+    """Return the page size from the query, and whether the newest item comes first."""
     limit, order = request.query.get("limit", str(PAGE_ITEMS)), request.query.get("order", "desc")
     if not (
         limit.isascii() and limit.isdigit() and len(limit) < 4 and 0 < int(limit) <= PAGE_ITEMS_MAX

@@ -1,4 +1,4 @@
-"""The route `/v1/chat/completions`."""
+"""The handler for `POST /v1/chat/completions`."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
@@ -35,15 +35,16 @@ async def create(request: web.Request) -> web.StreamResponse:
             except ApiError as error:
                 if (reply := error.reply) is None:
                     raise
-                # Apps know the refusals of their server, and some summarize after one.
+                # Forward the model server's error unchanged. Apps recognize these errors, and some
+                # react by summarizing the chat.
                 headers = [*reply.headers, *completion.report.items()]
                 return web.Response(status=reply.status, headers=headers, body=reply.body)
             if first is None:
                 raise upstream_failed("The model's server sent an empty response. Retry.")
-            # nginx would hold the events of a stream back.
+            # Without this header, nginx would buffer the events of a stream.
             own = {**completion.report, "X-Accel-Buffering": "no"}
             response = web.StreamResponse(headers=[*first.headers, *own.items()])
-            with suppress(ConnectionError):  # The caller has gone.
+            with suppress(ConnectionError):  # The caller has disconnected.
                 await response.prepare(request)
                 await write(request, response, first.body)
                 await _pass_on(request, response, replies)
@@ -61,4 +62,5 @@ async def _pass_on(
             error = msgspec.json.encode({"error": as_api_error(cause).body()})
             await write(request, response, b"\n\ndata: %b\n\n" % error)
         elif request.transport is not None:
-            request.transport.abort()  # Half an object must not look like a whole response.
+            # A truncated JSON body must not look like a complete response.
+            request.transport.abort()

@@ -1,4 +1,5 @@
-"""The routes under `/v1/conversations`. A conversation's metadata is that of its context."""
+"""The handlers under `/v1/conversations`. A conversation and its metadata are stored as one context
+of the store."""
 
 from datetime import datetime
 from typing import Annotated, Any
@@ -64,7 +65,8 @@ async def retrieve(request: web.Request) -> web.Response:
 async def update(request: web.Request) -> web.Response:
     body = await _body(request)
     chain, info = await describe_conversation(request[TENANT], request.match_info["id"])
-    # Requests for responses may have set these, and an app that renames a chat must not undo that.
+    # Keep the user and the recall opt-out, which earlier responses may have set. An app that only
+    # renames a chat must not remove them.
     kept = {name: info["metadata"][name] for name in (USER, MEMORY) if name in info["metadata"]}
     metadata = kept | (body.metadata or {})
     await writes.update_forks(chain, info["metadata"], metadata)

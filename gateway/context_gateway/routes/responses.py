@@ -1,4 +1,4 @@
-"""The routes under `/v1/responses`."""
+"""The handlers under `/v1/responses`."""
 
 import time
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ routes = web.RouteTableDef()
 STREAM_HEADERS = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
-    "X-Accel-Buffering": "no",  # nginx would hold the events back.
+    "X-Accel-Buffering": "no",  # Without this, nginx would buffer the events.
 }
 
 
@@ -72,7 +72,7 @@ async def _stream(
             request, stream, b"".join([b"event: %b\ndata: %b\n\n" % frame for frame in frames])
         )
 
-    with suppress(ConnectionError):  # The caller has gone.
+    with suppress(ConnectionError):  # The caller has disconnected.
         await stream.prepare(request)
         await send(first)
         try:
@@ -80,16 +80,19 @@ async def _stream(
             async for events in batches:
                 if events:
                     has_output = True
-                if events or not has_output:  # Codex's idle timeout ignores comments.
+                # Until there is output, repeat `response.in_progress` as the keep-alive, because
+                # Codex's idle timeout ignores SSE comments.
+                if events or not has_output:
                     await send(events or first[-1:])
                 else:
                     await write(request, stream, b": keep-alive\n\n")
         except ConnectionError:
             raise
         except Exception as cause:
-            # Some clients take a stream for a success unless it has both events.
+            # Some clients treat a stream as successful unless it has both `error` and
+            # `response.failed`.
             error = as_api_error(cause).body()
-            # Codex retries after any other code.
+            # Keep the code of an overflow, because Codex retries after any other code.
             code = error["code"] if isinstance(cause, Overflow) else "server_error"
             failure = {"code": code, "message": error["message"]}
             failed = {**handler.response, "status": "failed", "error": failure}
@@ -112,7 +115,8 @@ async def input_tokens(request: web.Request) -> web.Response:
 
 @routes.post("/v1/responses/compact")
 async def compact(request: web.Request) -> web.Response:
-    """Stores the input, and returns one item that stands for it. Each window fits anyway."""
+    """Store the input, and return a single compaction item that refers to it. No summary is needed,
+    because the gateway fits every window anyway."""
     asked, tenant = await _parse(request), request[TENANT]
     if asked.conversation:
         raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
