@@ -15,6 +15,17 @@ class Call:
     input: Mapping[str, Any] = field(default_factory=dict)
 
 
+class Usage(NamedTuple):
+    """The tokens of a call. `input` includes `cache_read` and `cache_written`, and `output`
+    includes `reasoning`."""
+
+    input: int = 100
+    cache_read: int = 0
+    cache_written: int = 0
+    output: int = 20
+    reasoning: int = 10
+
+
 @dataclass(frozen=True, slots=True)
 class Answer:
     """One response of the model, in this order. The server gives calls their ids."""
@@ -22,6 +33,8 @@ class Answer:
     thinking: str = ""
     text: str = ""
     calls: Sequence[Call] = ()
+    usage: Usage = field(default_factory=Usage)
+    """Made up, unless it comes from a `Meter`."""
 
 
 class Request(NamedTuple):

@@ -20,6 +20,8 @@ from formats.validators.models import is_mistral
 from formats.validators.rules import READERS
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+Validator = Callable[[str, Body, str], list[str]]
+"""Takes a format, a window and a model, and returns the reasons to refuse the request."""
 
 START_DEADLINE_S = 30.0
 REQUEST_BYTES_MAX = 64 << 20
@@ -28,12 +30,13 @@ REQUEST_BYTES_MAX = 64 << 20
 class Provider:
     """Answers requests as `answer` says, which may be replaced, and keeps them."""
 
-    def __init__(self, answer: Answerer) -> None:
+    def __init__(self, answer: Answerer, validate: Validator = problems) -> None:
         self.url = ""
         self.answered: list[Request] = []
         self.refused: list[tuple[Body, list[str]]] = []
         """Bodies with the reasons for their rejection."""
         self.answer = answer
+        self._validate = validate
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -72,7 +75,7 @@ class Provider:
             try:
                 window = api.window(body)
                 # The validators take one window at a time, so this blocks the server, and should.
-                found = problems(validator_format(api.format, model), window, model)
+                found = self._validate(validator_format(api.format, model), window, model)
             except Refused as error:
                 found = [str(error)]
             if found:
@@ -120,9 +123,9 @@ async def serving(provider: Provider, port: int) -> AsyncIterator[None]:
 
 
 @contextmanager
-def running(answer: Answerer | None = None) -> Iterator[Provider]:
+def running(answer: Answerer | None = None, validate: Validator = problems) -> Iterator[Provider]:
     """A provider on a free loopback port, in a thread that ends with the block."""
-    provider = Provider(answer or tool_loop())
+    provider = Provider(answer or tool_loop(), validate)
     loop = asyncio.new_event_loop()
     ended = asyncio.Event()
     started = threading.Event()

@@ -9,7 +9,7 @@ Body = dict[str, Any]
 
 
 class Refused(Exception):
-    """The request names something that the provider does not have."""
+    """The request names something that the provider does not have, or exceeds one of its limits."""
 
 
 class Event(NamedTuple):

@@ -4,12 +4,18 @@ import json
 from collections.abc import Iterator, Mapping
 from uuid import uuid4
 
-from formats.provider.answers import Answer, Request, Schema
-from formats.provider.apis import Api, Body, Event, pieces
+from formats.provider.answers import Answer, Request, Schema, Usage
+from formats.provider.apis import Api, Body, Event, Refused, pieces
+from formats.provider.billing import BREAKPOINTS_MAX, count_breakpoints
 from formats.validators import signed_for
 
 
 def window(body: Body) -> Body:
+    if (found := count_breakpoints(body)) > BREAKPOINTS_MAX:
+        raise Refused(
+            f"A maximum of {BREAKPOINTS_MAX} blocks with cache_control may be provided."
+            f" Found {found}."
+        )
     return {name: body[name] for name in ("system", "messages") if name in body}
 
 
@@ -22,7 +28,7 @@ def response(request: Request, answer: Answer) -> Body:
     if answer.thinking:
         content.append({"type": "thinking", "thinking": answer.thinking, "signature": ""})
     if answer.text:
-        content.append({"type": "text", "text": answer.text, "citations": None})
+        content.append({"type": "text", "text": answer.text})
     for call in answer.calls:
         call_id = f"toolu_{uuid4().hex[:24]}"
         content.append(
@@ -36,9 +42,18 @@ def response(request: Request, answer: Answer) -> Body:
         "content": content,
         "stop_reason": "tool_use" if answer.calls else "end_turn",
         "stop_sequence": None,
-        "usage": {"input_tokens": 100, "output_tokens": 20},
+        "usage": usage(answer.usage),
     }
     return signed_for(request.window, message, request.model)
+
+
+def usage(used: Usage) -> Body:
+    return {
+        "input_tokens": used.input - used.cache_read - used.cache_written,
+        "cache_read_input_tokens": used.cache_read,
+        "cache_creation_input_tokens": used.cache_written,
+        "output_tokens": used.output,
+    }
 
 
 def events(whole: Body) -> Iterator[Event]:
@@ -52,7 +67,7 @@ def events(whole: Body) -> Iterator[Event]:
             yield event("content_block_delta", index=position, delta=delta)
         yield event("content_block_stop", index=position)
     ended = {"stop_reason": whole["stop_reason"], "stop_sequence": None}
-    yield event("message_delta", delta=ended, usage={"output_tokens": 20})
+    yield event("message_delta", delta=ended, usage=whole["usage"])
     yield event("message_stop")
 
 

@@ -5,11 +5,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from uuid import uuid4
 
-from formats.provider.answers import Answer, Request, Schema
+from formats.provider.answers import Answer, Request, Schema, Usage
 from formats.provider.apis import Api, Body, Event, pieces
 from formats.validators.models import REASONED_CALLS, is_mistral
-
-USAGE = {"prompt_tokens": 100, "completion_tokens": 20, "total_tokens": 120}
 
 
 def window(body: Body) -> Body:
@@ -44,7 +42,16 @@ def response(request: Request, answer: Answer) -> Body:
         "created": 1_780_000_000,
         "model": request.model,
         "choices": [choice],
-        "usage": USAGE,
+        "usage": usage(answer.usage),
+    }
+
+
+def usage(used: Usage) -> Body:
+    return {
+        "prompt_tokens": used.input,
+        "prompt_tokens_details": {"cached_tokens": used.cache_read},
+        "completion_tokens": used.output,
+        "total_tokens": used.input + used.output,
     }
 
 
@@ -76,12 +83,12 @@ def events(whole: Body) -> Iterator[Event]:
             yield chunk({"tool_calls": [delta]})
     _, last = chunk({}, choice["finish_reason"])
     assert isinstance(last, dict)
-    usage = {"usage": whole["usage"]}
+    used = {"usage": whole["usage"]}
     if is_mistral(whole["model"]):  # its package for the AI SDK knows no chunk without choices
-        yield Event(None, {**last, **usage})
+        yield Event(None, {**last, **used})
     else:
         yield Event(None, last)
-        yield Event(None, {**last, "choices": [], **usage})
+        yield Event(None, {**last, "choices": [], **used})
     yield Event(None, "[DONE]")
 
 

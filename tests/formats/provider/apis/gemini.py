@@ -5,12 +5,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from uuid import uuid4
 
-from formats.provider.answers import Answer, Request, Schema
+from formats.provider.answers import Answer, Request, Schema, Usage
 from formats.provider.apis import Api, Body, Event, pieces
 from formats.validators.models import SIGNED_CALLS
 from formats.validators.signatures import sign
-
-USAGE = {"promptTokenCount": 100, "candidatesTokenCount": 20, "totalTokenCount": 120}
 
 
 def window(body: Body) -> Body:
@@ -45,13 +43,24 @@ def response(request: Request, answer: Answer) -> Body:
         if SIGNED_CALLS.match(request.model):  # earlier models give no ids
             function["id"] = uuid4().hex[:8]
         parts.append({"functionCall": function, **({} if position else signature)})
-    return whole(request.model, parts)
+    return whole(request.model, parts, answer.usage)
 
 
-def whole(model: str, parts: list[Body]) -> Body:
+def whole(model: str, parts: list[Body], used: Usage) -> Body:
     candidate = {"content": {"role": "model", "parts": parts}, "finishReason": "STOP", "index": 0}
-    found = {"candidates": [candidate], "usageMetadata": USAGE, "modelVersion": model}
+    found = {"candidates": [candidate], "usageMetadata": usage(used), "modelVersion": model}
     return {**found, "responseId": uuid4().hex}
+
+
+def usage(used: Usage) -> Body:
+    """Gemini leaves the field for cached tokens out if there are none."""
+    return {
+        "promptTokenCount": used.input,
+        **({"cachedContentTokenCount": used.cache_read} if used.cache_read else {}),
+        "candidatesTokenCount": used.output - used.reasoning,
+        "thoughtsTokenCount": used.reasoning,
+        "totalTokenCount": used.input + used.output,
+    }
 
 
 def events(whole: Body) -> Iterator[Event]:

@@ -5,18 +5,10 @@ import random
 from collections.abc import Iterator, Mapping
 from uuid import uuid4
 
-from formats.provider.answers import Answer, Request, Schema
+from formats.provider.answers import Answer, Request, Schema, Usage
 from formats.provider.apis import Api, Body, Event, Refused, chat, pieces
 from formats.validators.rules.reasoning import item_id
 from formats.validators.signatures import sign
-
-USAGE = {
-    "input_tokens": 100,
-    "input_tokens_details": {"cached_tokens": 0},
-    "output_tokens": 20,
-    "output_tokens_details": {"reasoning_tokens": 10},
-    "total_tokens": 120,
-}
 
 
 def responses_api() -> Api:
@@ -28,7 +20,7 @@ def responses_api() -> Api:
         given = body["input"]
         if isinstance(given, str):
             given = [{"role": "user", "content": given}]
-        return {"input": [resolved(item, stored) for item in given]}
+        return {"input": [completed(resolved(item, stored)) for item in given]}
 
     def remembered(request: Request, answer: Answer) -> Body:
         whole = response(request, answer)
@@ -49,6 +41,18 @@ def resolved(item: Body, stored: Mapping[str, Body]) -> Body:
     if item["id"] not in stored:
         raise Refused(f"Item with id '{item['id']}' not found.")
     return stored[item["id"]]
+
+
+def completed(item: Body) -> Body:
+    """The API takes an earlier answer without some fields that the SDK's types require. Mastra and
+    other frameworks send it so."""
+    if item.get("role") != "assistant" or not isinstance(item.get("content"), list):
+        return item
+    content = [
+        {"annotations": [], **part} if part.get("type") == "output_text" else part
+        for part in item["content"]
+    ]
+    return {"type": "message", "id": "msg_", "status": "completed", **item, "content": content}
 
 
 def tools(body: Body) -> Mapping[str, Schema]:
@@ -106,13 +110,23 @@ def response(request: Request, answer: Answer) -> Body:
         "tool_choice": "auto",
         "tools": [],
         "top_p": 1.0,
-        "usage": USAGE,
+        "usage": usage(answer.usage),
+    }
+
+
+def usage(used: Usage) -> Body:
+    return {
+        "input_tokens": used.input,
+        "input_tokens_details": {"cached_tokens": used.cache_read},
+        "output_tokens": used.output,
+        "output_tokens_details": {"reasoning_tokens": used.reasoning},
+        "total_tokens": used.input + used.output,
     }
 
 
 def events(whole: Body) -> Iterator[Event]:
     began = {**whole, "status": "in_progress", "output": [], "usage": None}
-    told = [
+    told: list[tuple[str, Body]] = [
         ("response.created", {"response": began}),
         ("response.in_progress", {"response": began}),
     ]

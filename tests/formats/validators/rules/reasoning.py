@@ -38,10 +38,17 @@ def seen(steps: Steps) -> str:
 
     Neighbours of one role are one message to it, so where a message begins does not count.
     """
-    raws = [
-        [step.role, item.raw] for step in steps for item in step.items if item.kind != "reasoning"
-    ]
-    return digest(raws)
+    items = [(step.role, item) for step in steps for item in step.items]
+    return digest([[role, plain(item.raw)] for role, item in items if item.kind != "reasoning"])
+
+
+def plain(block: Any) -> Any:
+    """A result with one text block as a string, which is short for the same. A cache breakpoint
+    needs the long form, so a result changes its form when the breakpoint moves on."""
+    match block:
+        case {"type": "tool_result", "content": [{"type": "text", "text": text}]}:
+            return {**block, "content": text}
+    return block
 
 
 def reasoning_stands_where_it_was(steps: Steps) -> Iterator[str]:
