@@ -27,7 +27,7 @@ export async function openChat(id: string) {
   const user = await currentUser();
   // A user's id may have characters that the id of a context cannot have.
   const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
-  const policy = { strategy: "last_n", ...((await hasMemory()) && { recall }) } as const;
+  const policy = { strategy: "auto", ...((await hasMemory()) && { recall }) } as const;
   const { settings } = await chooseModel();
   return store.context(`${owner}:${id}`, { ...settings, policy, metadata: { user: user.id } });
 }
