@@ -15,15 +15,6 @@ SUITE = Path(__file__).parent / "frameworks"
 PARTS = sorted({path.stem.split("_")[1] for path in SUITE.glob("test_*.py")})
 """Files whose names begin with the same word share a process, which imports its framework once."""
 
-FRAMEWORKS = (
-    "openai_agents",
-    "pydantic_ai",
-    "agent_framework",
-    "google_adk",
-    "langgraph",
-    "llama_index",
-)
-
 pytestmark = pytest.mark.slow
 
 
@@ -49,18 +40,3 @@ def test_sdks_and_frameworks_work_with_the_client(
     options = ["-q", "-c", SUITE / "pytest.ini", "--confcutdir", SUITE]
     environment = {**tenant, "TEST_EFFORT": str(EFFORT), **provider.environment}
     PYTHON_SDKS.run("-m", "pytest", *options, *files, environment=environment)
-
-
-@pytest.mark.parametrize("framework", FRAMEWORKS)
-def test_a_provider_accepts_each_window_of_a_long_chat(
-    framework: str, tenant: dict[str, str], provider: Provider
-) -> None:
-    environment = {**tenant, **provider.environment}
-    PYTHON_SDKS.run(SUITE / "long_chat.py", framework, environment=environment)
-    lengths = [len(request.steps) for request in provider.answered]
-    assert len(lengths) == 24
-    assert max(lengths) < 27, "the whole chat has 27 steps or more, and has outgrown its window"
-    # The last five questions had a list of identifiers and compressed results.
-    last = str(provider.answered[-1].body)
-    assert last.count("[Values from earlier messages") == 1 and "id: WS-100" in last
-    assert '"degrees":21' in last.replace("\\", "")

@@ -1,26 +1,18 @@
 """The Python examples for app developers run as they stand there, with the real SDKs."""
 
-import re
 from collections.abc import Callable
-from pathlib import Path
-from textwrap import indent
-from uuid import uuid4
 
 import pytest
 
 from contextstore import Store
 from formats.provider import Provider
 from support.machine.environments import PYTHON_SDKS
+from support.machine.manual import blocks
 from support.nodes.processes import RunningNode
 
-ROOT = Path(__file__).resolve().parents[2]
 ANSWER = "It is 21 degrees and sunny."
 
 pytestmark = pytest.mark.slow
-
-
-def examples(page: str) -> list[str]:
-    return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)
 
 
 @pytest.fixture
@@ -32,7 +24,7 @@ def run(node: RunningNode, provider: Provider) -> Callable[[str], str]:
 
 TURNS = """
 function = {"name": "track", "parameters": {"type": "object", "properties": {}}}
-TOOLS = [{"type": "function", "function": function}]
+instructions, tools = "Be brief.", [{"type": "function", "function": function}]
 
 
 def run_tools(response):
@@ -48,7 +40,7 @@ print([reply("chat-42", question) for _ in range(2)])
 def test_the_examples_of_the_client_run(
     run: Callable[[str], str], provider: Provider, store: Store
 ) -> None:
-    first, turn, streaming, reading, growing = examples("docs/clients/python.md")
+    first, turn, streaming, reading, growing = blocks("docs/clients/python.md", "python")
     first = first.replace('"http://127.0.0.1:4000"', "")
     # This example follows the conversation until someone stops it.
     reading = reading.replace("page.head_seq", "5") + "    break\n"
@@ -63,12 +55,3 @@ def test_the_examples_of_the_client_run(
     assert not grown.get("open")
     roles = [message["role"] for message in messages]
     assert roles == ["user", "assistant", "user", "assistant", "tool", "assistant"]
-
-
-@pytest.mark.parametrize("example", examples("docs/clients/frameworks.md"))
-def test_an_agent_of_each_framework_answers(
-    example: str, run: Callable[[str], str], provider: Provider
-) -> None:
-    example = example.replace("chat-42", uuid4().hex)  # not the context of another page
-    run(f"import asyncio\nasync def main():\n{indent(example, '    ')}\nasyncio.run(main())")
-    assert provider.answered

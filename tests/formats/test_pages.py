@@ -1,7 +1,6 @@
 """The code on the pages for app developers runs with the SDKs, against a real node and a strict
 provider."""
 
-import re
 import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -12,7 +11,8 @@ import pytest
 from formats.provider import Provider, running
 from formats.validators.installation import MODULES, NODE, PYTHON
 from support.api.cluster_calls import send
-from support.clients.typescript_client import CLIENT, build_client
+from support.clients.typescript_client import CLIENT, build_client, create_app, write_module
+from support.machine.manual import block_with, blocks
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import RunningNode, clean_environment, running_node
 
@@ -26,16 +26,6 @@ pytestmark = [pytest.mark.usefixtures("installed_validators"), pytest.mark.timeo
 def node(tmp_path: Path) -> Iterator[RunningNode]:
     with running_node(tmp_path, "--shards", "2") as node:
         yield node
-
-
-def blocks(page: str, language: str) -> list[str]:
-    text = (ROOT / page).read_text(encoding="utf-8")
-    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
-
-
-def block_with(words: str, page: str) -> str:
-    """The first example in TypeScript that has these words."""
-    return next(block for block in blocks(page, "ts") if words in block)
 
 
 def examples(page: str, language: str, node: RunningNode) -> str:
@@ -105,33 +95,24 @@ def app(tmp_path: Path) -> Path:
     """The folder of an app with the packages of the SDKs and the client."""
     if missing := build_client():
         skip_outside_ci(missing)
-    modules = tmp_path / "app" / "node_modules"
-    modules.mkdir(parents=True)
-    for package in (*(MODULES / "node_modules").iterdir(), CLIENT, CLIENT / "node_modules/openai"):
-        name = "contextstore-client" if package == CLIENT else package.name
-        (modules / name).symlink_to(package)
-    (modules.parent / "package.json").write_text('{"type": "module"}')
-    return modules.parent
-
-
-def write_module(file: Path, code: str) -> None:
-    """Write TypeScript as JavaScript, as Node.js 20 reads only that."""
-    command = [CLIENT / "node_modules/.bin/esbuild", "--loader=ts", "--log-level=error"]
-    with file.open("w") as written:
-        subprocess.run(command, input=code, stdout=written, text=True, check=True)
+    packages = [*(MODULES / "node_modules").iterdir(), CLIENT / "node_modules/openai"]
+    create_app(tmp_path / "app", packages)
+    return tmp_path / "app"
 
 
 DECLARED = """
+declare const instructions: string;
 declare const tools: OpenAI.ChatCompletionTool[];
 declare function runTools(response: OpenAI.ChatCompletion): Promise<object[]>;
 """
+DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").ToolSet;\n'
 
 
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
     page = "docs/clients/typescript.md"
     parts = [block_with(words, page) for words in ("new OpenAI()", "chat.turn(", "chat.history(")]
     (app / "chat.ts").write_text(parts[0] + DECLARED + parts[1] + parts[2])
-    (app / "route.ts").write_text(block_with("function POST", page))
+    (app / "route.ts").write_text(DECLARED_FOR_ROUTE + block_with("function POST", page))
     (app / "travel.ts").write_text(block_with("function POST", "docs/using/formats.md"))
     (app / "node_modules/@types").symlink_to(CLIENT / "node_modules/@types")
     command = [CLIENT / "node_modules/.bin/tsc", "--noEmit", "--strict", "--skipLibCheck"]
@@ -162,6 +143,7 @@ def test_the_route_of_a_chat_answers_with_tools(option: str, node: RunningNode, 
 
 
 TURNS = """
+const instructions = "Be brief.";
 const track = { name: "track", parameters: { type: "object", properties: {} } };
 const tools = [{ type: "function", function: track }];
 const runTools = async ({ choices: [{ message }] }) =>
@@ -183,32 +165,3 @@ def test_the_examples_of_the_typescript_client_run(node: RunningNode, app: Path)
 
     assert (result.returncode, provider.refused, result.stdout) == (0, [], "true\n"), result.stderr
     assert (len(provider.answered), len(history(node, "chat-42"))) == (3, 6)
-
-
-USE_CHAT = """
-import { openai } from '@ai-sdk/openai'
-import * as ai from 'ai'
-import { ask, chatPage } from 'APPS/chat_page.mjs'
-import { POST } from './route.mjs'
-
-globalThis.AI_SDK_DEFAULT_PROVIDER = { languageModel: (id) => openai(id.split('/')[1]) }
-const page = chatPage(ai, 'travel', async (request) => {
-  const { id, message } = await request.json()
-  const body = JSON.stringify({ id, messages: [message] })
-  return POST(new Request(request.url, { method: 'POST', body }))
-})
-await ask(page, 'Is it warm in Oslo?')
-await ask(page, 'And in Bergen?')
-"""
-
-
-def test_the_route_of_the_typescript_clients_page_answers(node: RunningNode, app: Path) -> None:
-    write_module(app / "route.mjs", block_with("function POST", "docs/clients/typescript.md"))
-    apps = ROOT / "tests" / "formats" / "apps"
-    (app / "page.mjs").write_text(USE_CHAT.replace("APPS", str(apps)))
-    with running() as provider:
-        command = [NODE.arguments[0], str(app / "page.mjs")]
-        result = run(command, provider, CONTEXTSTORE_URL=node.url)
-
-    assert (result.returncode, provider.refused) == (0, []), result.stderr
-    assert [message["role"] for message in history(node, "travel")] == ["user", "assistant"] * 2

@@ -52,7 +52,7 @@ test("the examples with OpenAI's client", async () => {
   const { reply } = await run(
     "turn",
     `${first.replace("chat-42", id)}
-     const tools = undefined, runTools = async () => [];
+     const instructions = undefined, tools = undefined, runTools = async () => [];
      export ${turn.replace(/^.*?async/s, "async")}`,
   );
   const question = { id: "m-7", role: "user", content: "And the bill?" };
@@ -93,7 +93,7 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     doStream: async () => ({ stream: simulateReadableStream({ chunks, chunkDelayInMs: 10 }) }),
   });
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
-  const { DELETE, GET, POST } = await run("route", EXAMPLES[1]);
+  const { DELETE, GET, POST } = await run("route", `let instructions, tools; ${EXAMPLES[1]}`);
 
   const id = `route-${Date.now()}`;
   await store.context(id).append({ role: "system", content: "Be brief." });

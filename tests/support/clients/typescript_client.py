@@ -4,6 +4,7 @@ import fcntl
 import os
 import shutil
 import subprocess
+from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 
@@ -62,6 +63,23 @@ def build_client() -> str:
         assert result.returncode == 0, result.stdout
         built.write_text(digest)
         return ""
+
+
+def create_app(folder: Path, packages: Iterable[Path]) -> None:
+    """Make the folder that of an app, which can import the client and these installed packages."""
+    modules = folder / "node_modules"
+    modules.mkdir(parents=True)
+    (modules / "contextstore-client").symlink_to(CLIENT)
+    for package in packages:
+        (modules / package.name).symlink_to(package)
+    (folder / "package.json").write_text('{"type": "module"}')
+
+
+def write_module(file: Path, code: str) -> None:
+    """Write TypeScript as JavaScript, as Node.js 20 reads only that."""
+    command = [str(INSTALLED / ".bin/esbuild"), "--loader=ts", "--log-level=error"]
+    with file.open("w") as written:
+        subprocess.run(command, input=code, stdout=written, text=True, check=True)
 
 
 def _digest_of_code() -> str:

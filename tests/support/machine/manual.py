@@ -1,0 +1,20 @@
+"""Reads the examples of the manual. A page is named by its path in the repository."""
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def blocks(page: str, language: str) -> list[str]:
+    """The code blocks of a page in this language."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
+
+
+def block_with(words: str, page: str, language: str = "ts") -> str:
+    """The first code block that has these words. Raises `LookupError` if there is none."""
+    for block in blocks(page, language):
+        if words in block:
+            return block
+    raise LookupError(f"No {language} block of {page} has {words!r}.")
