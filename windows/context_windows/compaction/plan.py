@@ -387,7 +387,7 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
         [item for item in before if type(item) is not RecalledItem or item in (block, profile)]
     )
     if not is_due(window, plan):
-        return Outcome(changed=True, forced=False)
+        return Outcome(changed=window.items != before, forced=False)
     window.replace_items(without_blocks(before))
     trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
     for each, ratio in ((block, KEPT_BLOCK_SHARE), (profile, KEPT_PROFILE_SHARE)):
