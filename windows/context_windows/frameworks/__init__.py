@@ -1,0 +1,24 @@
+"""Middleware that gives an agent framework the window of `fit` before every call of the model.
+
+Each module imports its own framework, and nothing else imports these modules. So only the
+frameworks that you use need to be installed.
+"""
+
+from typing import TypedDict
+
+from context_windows import Cache, ModelProfile, Policy, Tokenizer
+
+
+class MiddlewareOptions(TypedDict, total=False):
+    """The arguments of `fit` that a middleware takes. It gets the others from each call."""
+
+    budget: int | None
+    policy: Policy
+    trigger_ratio: float | None
+    target_ratio: float | None
+    model_family: str | None
+    model_profile: ModelProfile | None
+    tokenizer: Tokenizer | None
+    images_max: int | None
+    cache_marks: bool
+    cache: Cache
