@@ -1,8 +1,8 @@
-"""The settings of compactors: a model or a webhook that the server calls to write summaries.
+"""The settings of the strategies that call a model or a webhook, a *compactor*, for summaries.
 
-Such a call is too slow for the replicated state machine, which therefore treats both strategies
-like `manual` and evicts only above the budget. The leader of a shard calls the compactor, and then
-replaces a range of messages with the result.
+Such a call is too slow to make during an append. The shard's leader makes it in the background, and
+then replaces a range of messages with the result. Until then, messages are evicted only if the
+window exceeds its budget.
 """
 
 import re

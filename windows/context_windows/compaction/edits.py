@@ -103,7 +103,8 @@ def _pairs(
 
 @dataclass(frozen=True, slots=True)
 class ClearMedia:
-    """The edit that replaces old media with a note. The newest `keep_last` media parts are kept."""
+    """A compaction step that replaces old images and other media with a short text. The newest
+    `keep_last` media parts are kept."""
 
     keep_last: int
 
@@ -161,7 +162,8 @@ class SkipParts:
     def _skip_unit(
         self, items: Sequence[Item], unit: Unit, is_finished: bool, result: dict[int, Item | None]
     ) -> None:
-        """Record the unit's changed items in `result`, by position. None marks a removed item."""
+        """Remove the matching parts from one group of messages, and record the changed items in
+        `result` by window position. None marks an item that is removed completely."""
         pairs = self._skippable_calls(items, unit)
         for position in unit.positions:
             item = items[position]
@@ -216,8 +218,9 @@ class SkipParts:
         return part.kind != REASONING or is_finished
 
     def _skippable_calls(self, items: Sequence[Item], unit: Unit) -> dict[str, bool]:
-        """Map each tool call id in the unit to whether the call and all its results match `kinds`.
-        Placeholder results are ignored, because they are removed with their call."""
+        """Map the id of each tool call in a group of messages to whether the call may be removed.
+        It may if the part types of both the call and all its results match `kinds`."""
+        # Placeholder results are ignored, because they are removed with their call.
         matches: dict[str, bool] = {}
         for position in unit.positions:
             item = items[position]

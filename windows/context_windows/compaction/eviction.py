@@ -21,38 +21,46 @@ from context_windows.window.units import Analysis, Unit
 from context_windows.window.window import Window
 
 WHOLE_STEP_TRIGGER = 0.75
-"""A large agent step is kept if evicting it would leave too little, as long as the window stays
-within this share of the size that triggers a compaction."""
+"""A limit for keeping one large tool call and its output, when evicting them would leave the window
+nearly empty. They stay if the messages take at most this fraction of the tokens at which compaction
+starts."""
 
 SUMMARY_MESSAGES_MAX = 2
-"""Maximum number of non-system messages in a replacement that counts as a summary: the summary and
-the model's reply to it. A longer replacement is evicted turn by turn, like a conversation."""
+"""Maximum number of non-system messages that a summary consists of: its text and the model's reply.
+If old messages are replaced by more messages than this, the replacement is treated as an ordinary
+conversation and evicted turn by turn."""
 
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """The limits to which a compaction shrinks a window. Token limits do not include the pinned
-    prefix (system and pinned messages)."""
+    """The limits to which a compaction shrinks a window. The token limits do not include system and
+    pinned messages."""
 
     tokens: int
     """The number of tokens to shrink to."""
     tokens_min: int
-    """The fewest tokens that should remain: half of the target. A compaction ends with fewer only
-    if nothing else can be kept."""
+    """The fewest tokens that should remain after the compaction, about half of the size that it
+    aims for. Fewer remain only if nothing else can be kept."""
     tokens_max: int
-    """The most tokens that may remain. Messages that cannot be truncated to `tokens` are kept up to
-    this limit if evicting them would leave fewer than `tokens_min`."""
+    """The most tokens that may remain after the compaction. It normally shrinks the window further,
+    to `tokens`, but may stop at this limit rather than leave the window nearly empty."""
     count: int | None
-    """Maximum number of messages that count toward the strategy's `limit`, or None for no limit."""
+    """Maximum number of messages that may remain, or None for no limit. Messages that are never
+    evicted, such as system and pinned messages, are not counted."""
     items: int
     """Maximum number of items of all kinds."""
     size: int
     """Maximum size of the window in bytes."""
     keeps_summaries: bool = False
-    """Whether summaries are evicted last, and only above `tokens_max`. A compactor can still
-    summarize evicted messages later, but an evicted summary would be lost."""
+    """Whether summaries are evicted only as a last resort, when the window would otherwise exceed
+    `tokens_max`.
+
+    This is set if a model or a webhook writes summaries. It can still summarize evicted messages
+    later, but an evicted summary would be lost.
+    """
     has_whole_steps: bool = False
-    """Whether the agent steps of every turn are evicted one by one, and never truncated."""
+    """Whether old tool calls are evicted one at a time with their outputs, and never truncated.
+    Otherwise whole turns are evicted at once."""
 
     def is_met(self, window: Window, analysis: Analysis) -> bool:
         """Whether the window is within all limits of this goal."""
@@ -61,8 +69,12 @@ class Goal:
         )
 
     def allows(self, counted: int, total: int, size: int) -> bool:
-        """Whether a window meets all limits except the token limit. The window has `counted`
-        messages that count toward `count`, `total` items and `size` bytes."""
+        """Whether a window of this size meets the goal's limits on messages, items and bytes.
+        Tokens are not checked.
+
+        `counted` is the number of messages that are subject to the message limit, `total` the
+        number of all items, and `size` the bytes.
+        """
         return (
             total <= self.items
             and size <= self.size
@@ -71,8 +83,9 @@ class Goal:
 
 
 def evict(window: Window, analysis: Analysis, goal: Goal) -> tuple[Range, ...]:
-    """Remove old messages until the window meets its goal, or only protected messages remain. The
-    oldest remaining turn may be truncated. Returns the ranges of the evicted messages."""
+    """Remove old messages until the window meets its goal, or until nothing more may be removed.
+    The oldest remaining turn may be truncated. Returns the evicted messages as ranges of sequence
+    numbers."""
     items = window.items
     eviction = _Eviction(window, analysis, goal)
     eviction.choose()
@@ -92,9 +105,11 @@ class _Eviction:
         self.evicted: set[int] = set()
         """The positions of the items that are chosen for eviction."""
         self.cuts: Shortening | None = None
-        """The truncation that lets the last examined group stay. Setting it ends the search."""
+        """The truncations that let the oldest remaining messages fit instead of being evicted, or
+        None. Once they are chosen, nothing more is evicted."""
         self.body_tokens = window.tokens - window.prefix_tokens
-        """The tokens that remain without the evicted items, not counting the pinned prefix."""
+        """The tokens that remain without the evicted items, not counting system and pinned
+        messages."""
         self._items, self._goal = window.items, goal
         self._counted, self._size_bytes = analysis.counted, window.size_bytes
         self._groups = _eviction_order(self._items, analysis)
@@ -104,7 +119,8 @@ class _Eviction:
             self._groups = deque(sorted(self._groups, key=lambda group: group[0].summary))
 
     def choose(self) -> None:
-        """Evict one group of units after another, until the goal is met or no group remains."""
+        """Choose messages for eviction, one group after another, until the window would be small
+        enough or nothing more can be evicted."""
         items, goal = self._items, self._goal
         while self._groups and self.cuts is None:
             group = self._groups.popleft()
@@ -126,7 +142,8 @@ class _Eviction:
                 self._evict(group, rest_tokens)
 
     def _meets_token_goal(self, next_group: list[Unit]) -> bool:
-        """Whether few enough tokens remain for `next_group` and all later groups to stay."""
+        """Whether enough tokens have been evicted, so that eviction can stop before `next_group`,
+        the messages that would be evicted next."""
         goal = self._goal
         if self.body_tokens <= goal.tokens:
             return True
@@ -174,7 +191,8 @@ class _Eviction:
 
 
 def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Unit]]:
-    """Return the evictable units in groups that are evicted together, in the order of eviction."""
+    """Return the messages that may be evicted, in batches that are evicted together, first batch
+    first: each earlier turn, then the summaries, and then the last turn piece by piece."""
     turns: dict[tuple[int, int], list[Unit]] = {}
     conversations = _conversations(items)
     questions = 0
@@ -199,12 +217,11 @@ def _eviction_order(items: Sequence[Item], analysis: Analysis) -> deque[list[Uni
 
 
 def _conversations(items: Sequence[Item]) -> set[int]:
-    """Return the context versions at which messages were replaced by a conversation rather than a
-    summary, such as a window that a client edited and sent back.
-
-    The check uses each item's original position in the replacement, so it still works after the
-    first turns were evicted.
-    """
+    """Find where a client replaced old messages with a whole dialogue rather than a short summary,
+    for example by editing a window and sending it back. Returns the conversation's version number
+    at each such replacement."""
+    # The check uses each item's original position in the replacement, so it still works after the
+    # first turns were evicted.
     replaced = [item for item in items if type(item) is SummaryItem]
     systems = Counter(item.origin[0] for item in replaced if item.role in SYSTEM_ROLES)
     origins = (item.origin for item in replaced)
@@ -212,8 +229,8 @@ def _conversations(items: Sequence[Item]) -> set[int]:
 
 
 def _thinning_order(items: Sequence[Item], turn: list[Unit]) -> list[list[Unit]]:
-    """Split a turn into groups to evict one by one: each unit in its middle, and finally its
-    question together with its last answer."""
+    """Split a turn into batches that can be evicted one after another. The intermediate steps come
+    first, oldest first. The user's question and the final answer form the last batch."""
     roles = {unit: items[unit.positions[0]].role for unit in turn}
     questions = [unit for unit in turn if roles[unit] == "user"]
     answers = [unit for unit in turn if roles[unit] != "user" and roles[unit] not in SYSTEM_ROLES]

@@ -54,9 +54,9 @@ State = Literal[
 - `shortened`: it is in the window, but the middle of a long part was removed.
 - `cleared`: it is in the window, but without a tool's output or without media.
 - `partial`: it is in the window, but some of its parts were removed.
-- `recalled`: it was removed, but a block of recalled messages quotes it.
+- `recalled`: it was removed, but a search has brought its text back into the window.
 - `summarized`: a summary replaces it.
-- `skipped`: an edit of the strategy removed it.
+- `skipped`: an option such as `skip_parts` filtered it out.
 - `evicted`: it was removed to meet a limit.
 - `replaced`: a client replaced it, or a newer result of the same tool call did.
 - `blank`: it contains nothing that a model would read.
@@ -67,14 +67,15 @@ State = Literal[
 
 
 class Why(msgspec.Struct, frozen=True, array_like=True):
-    """The record of which messages a rewrite of the window removed or edited, and why. Summarized
-    messages are not recorded, because the summaries in the window name them."""
+    """The record of which messages one change to a window removed or edited, and why. Summarized
+    messages are not recorded, because each summary already names the messages that it replaces."""
 
     compaction: str = ""
-    """The reason for the compaction, as in `Outcome.reason`. Empty if nothing was compacted."""
+    """Why the window was compacted: the name of the exceeded limit, such as `budget`, or `pause` if
+    the prompt cache had expired. Empty if nothing was compacted."""
     command: str = ""
-    """The kind of command that rewrote the window, such as `append`. It is the reason for all
-    changes that no compaction made."""
+    """The operation that changed the window, such as `append`. It is reported as the reason for
+    changes that were not made by a compaction."""
     skipped: tuple[Range, ...] = ()
     evicted: tuple[Range, ...] = ()
     replaced: tuple[Range, ...] = ()
@@ -89,8 +90,9 @@ UNCHANGED = Why()
 def diff_extents(
     before: Sequence[Extent], after: Sequence[Extent], outcome: Outcome, command: str
 ) -> Why:
-    """Compare the stored forms of a window before and after a rewrite, and return which messages
-    were removed or edited, and why."""
+    """Compare a window before and after a change such as a compaction, and return which messages
+    were removed or edited, and why. `before` and `after` are the window in its compact database
+    form."""
     kept = merged(_covered(after))
     evicted = without(merged(outcome.evicted), kept)
     skipped = without(merged(outcome.skipped), kept)
@@ -114,8 +116,8 @@ def diff_extents(
 
 
 def first_change(before: Sequence[Extent], after: Sequence[Extent]) -> int | None:
-    """Return the lowest sequence number that may come after the first difference between two
-    windows, as a model reads them. Returns None if `after` only appends to `before`."""
+    """Find where a change to a window begins, and return the lowest sequence number that a message
+    from that position on can have. Returns None if `after` only appends to `before`."""
     old, new = list(_contents(before)), list(_contents(after))
     same = next((at for at, (a, b) in enumerate(zip(old, new, strict=False)) if a != b), len(new))
     if same >= len(old):
@@ -125,8 +127,9 @@ def first_change(before: Sequence[Extent], after: Sequence[Extent]) -> int | Non
 
 
 def _contents(extents: Iterable[Extent]) -> Iterator[tuple[int, object]]:
-    """Yield a comparable key for each item: its sequence number, or 0 if it is not a message, and a
-    value that changes whenever the item's text does."""
+    """Yield a (sequence number, fingerprint) pair for each item of a stored window, so that two
+    windows can be compared. The number is 0 for generated items such as summaries. The fingerprint
+    changes whenever the item's text does."""
     for extent in extents:
         if isinstance(extent, Unchanged):
             yield from ((seq, None) for seq in range(extent.first, extent.last + 1))
@@ -150,13 +153,15 @@ def _covered(extents: Iterable[Extent]) -> Iterable[Range]:
 
 
 class Cause(NamedTuple):
-    """A message's state, with the context version and the reason of the change that led to it."""
+    """What happened to a message, such as `evicted` or `summarized`, with the reason and the
+    conversation's version number at that time."""
 
     state: State
     version: int | None = None
     reason: str | None = None
     question_seq: int | None = None
-    """For a recalled message, the sequence number of the question for which it was recalled."""
+    """If a search brought the message back into the window, the sequence number of the user
+    question that the search was for. Otherwise None."""
 
     def fields(self) -> dict[str, Any]:
         """Return the fields that are not None, by name."""
@@ -170,8 +175,8 @@ class Explanation:
     """Determines for each message from 1 to `last_seq` whether a window contains it, and if not,
     why.
 
-    Pass the window's rewrites to `read`, newest first, until `is_complete` is true. Then call `end`
-    for the result.
+    Pass the records of the window's past changes to `read`, newest first, until `is_complete` is
+    true. Then call `end` for the result.
     """
 
     def __init__(
@@ -181,15 +186,19 @@ class Explanation:
         branch: Sequence[Range] | None = None,
         hidden: Sequence[Range] = (),
     ) -> None:
-        """Start from the window's `items`. `branch` contains the messages on the window's branch,
-        by default all. A message in `hidden` is reported as hidden only if the window does not
-        contain it, as a past window may."""
+        """Start an explanation for the window that consists of `items`.
+
+        `branch` lists the messages on the window's branch of the conversation, by default all.
+        `hidden` lists the messages that a user has hidden. Both are ranges of sequence numbers.
+        """
+        # A past window may contain a message that was hidden later. It is not reported as hidden.
         self._unexplained: list[Range] = [(1, last_seq)] if last_seq else []
         """The ranges of the messages that have no cause yet, ascending."""
         self._found: list[tuple[int, int, Cause]] = []
         messages = message_items(items)
         self._edited = _edited_states(messages)
-        """The state of each edited message for which the responsible rewrite is not known yet."""
+        """The messages that are in the window in edited form, and for which the change that edited
+        them has not been found yet. Maps the sequence number to a state such as `shortened`."""
         self._cuts = {(item.seq, item.cuts) for item in messages if item.cuts}
         self._listed = [entry for entry in list_entries(items) if entry.is_shown]
         self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
@@ -204,7 +213,8 @@ class Explanation:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every message is explained, so that no earlier rewrite needs to be read."""
+        """Whether every message is explained, so that no older record of a change needs to be
+        read."""
         return not self._unexplained and not self._edited
 
     def leave_out(self, items: Sequence[Item]) -> None:
@@ -217,8 +227,8 @@ class Explanation:
             self._found.append((seq, seq, Cause(self._edited.pop(seq), None, "read")))
 
     def read(self, version: int, why: Why) -> None:
-        """Assign the causes that one rewrite recorded. `version` is the context's version after
-        that rewrite."""
+        """Explain the messages that one past change to the window removed or edited. `why` is the
+        record of that change, and `version` is the conversation's version number after it."""
         reason = why.compaction or why.command
         for seq in why.edited:
             if seq in self._edited:
@@ -228,12 +238,15 @@ class Explanation:
         self._note(why.replaced, Cause("replaced", version, why.command))
 
     def end(self, unknown_to: int = 0, erased: Iterable[int] = ()) -> list[tuple[int, int, Cause]]:
-        """Finish the explanation, and return all messages as (first seq, last seq, cause).
+        """Finish the explanation, and return what happened to all messages, as (first sequence
+        number, last sequence number, cause).
 
-        Unexplained messages up to `unknown_to` become `unknown`, because the record of their
-        removal is not available. `erased` names the erased messages: a past window, or a window
-        that a fork or a branch switch has reused, lacks them without any record of a rewrite.
+        `unknown_to` is the last sequence number for which records of changes may be missing.
+        Unexplained messages up to it are reported as `unknown`. `erased` lists the sequence numbers
+        of the messages that were deleted from the history.
         """
+        # A past window, or a window that a fork or a branch switch has reused, lacks erased
+        # messages without any record of a rewrite.
         self._note([(seq, seq) for seq in erased], Cause("replaced", None, "erasure"))
         self._note([(1, unknown_to)], Cause("unknown"))
         self._found += [(seq, seq, Cause(state)) for seq, state in self._edited.items()]
@@ -246,9 +259,12 @@ class Explanation:
         return result
 
     def additions(self, first: int, last: int) -> dict[str, Any]:
-        """Return further details about the messages `first` to `last`: the `identifiers` and
-        `notes` that the window keeps from them, and the `saved_tokens` of their compressed tool
-        results. Empty fields are omitted."""
+        """Return extra details about the messages with sequence numbers `first` to `last`. Empty
+        fields are omitted.
+
+        `identifiers` and `notes` are the values and sentences that the window has saved from these
+        messages. `saved_tokens` is the saving from compressing their tool results.
+        """
         seqs = self._compressed_seqs
         compressed = seqs[bisect_left(seqs, first) : bisect_right(seqs, last)]
         listed = [each for each in self._listed if first <= each.seq <= last]
@@ -260,8 +276,8 @@ class Explanation:
         return {name: value for name, value in found.items() if value}
 
     def _note_recalled_and_summarized(self, items: Sequence[Item]) -> None:
-        """Assign a cause to the messages that the window quotes or summarizes. If several
-        summaries cover a message, the newest summary is the cause."""
+        """Record which messages appear in the window only as search results or through a summary.
+        If several summaries cover a message, the newest summary is recorded."""
         for block in (item for item in items if type(item) is RecalledItem and item.quoted):
             self._note(block.quoted, Cause("recalled", block.origin[0], None, block.seq))
         summaries = [item for item in items if type(item) is SummaryItem]

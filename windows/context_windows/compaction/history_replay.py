@@ -39,7 +39,8 @@ class Checkpoint(NamedTuple):
     items: tuple[Item, ...] = ()
     rewrites: tuple[Rewrite, ...] = ()
     removed: Why = UNCHANGED
-    """All messages that were skipped, evicted or replaced so far."""
+    """The messages that have been removed from the window so far, grouped by the way they were
+    removed."""
     is_whole: bool = False
     """Whether the window consists of exactly the replayed messages, without any edits."""
     closed: Window | None = None
@@ -64,8 +65,8 @@ class Replay:
             self.window.replace_items(items)
         self._plan = plan
         self._extents = to_extents(items)
-        """The window's compact stored form after the last append, to detect what a rewrite
-        changes."""
+        """The window after the last append, in its compact database form. It is compared with the
+        next state to find out what a compaction changed."""
 
     def checkpoint(self) -> Checkpoint:
         """Return a snapshot from which another replay can resume."""
@@ -75,11 +76,10 @@ class Replay:
         return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
 
     def append_next(self, history: Sequence[Item]) -> bool:
-        """Append the next message of the history, and compact the window if that is due.
-
-        Returns whether the window has changed before its end. Earlier messages of `history` are
-        read only to restore the evicted call of a late tool result.
-        """
+        """Append the next message of the history, and compact the window if necessary. Returns
+        whether any message that was already in the window was removed, edited or moved."""
+        # Earlier messages of `history` are read only to restore the evicted call of a late tool
+        # result.
         window, item = self.window, history[self.count]
         count_before = window.count
         has_returned = not item.is_plain and self._return_calls(history)
@@ -96,8 +96,9 @@ class Replay:
         return is_rewritten
 
     def note_rewrite(self, last_seq: int, outcome: Outcome = NOTHING) -> None:
-        """Record that the window has changed before its end. `last_seq` is the sequence number of
-        the newest message, and `outcome` describes the compaction if there was one."""
+        """Record a change to the window other than an append, and which messages it removed.
+        `last_seq` is the sequence number of the newest message, and `outcome` describes the
+        compaction if there was one."""
         window, before, removed = self.window, self._extents, self._removed
         self._extents = to_extents(window.items)
         if (first_seq := first_change(before, self._extents)) is not None:
@@ -135,7 +136,8 @@ class Replay:
 
 
 def _copied(closed: Window) -> Window:
-    """Return a copy of the window that can be appended to without affecting the original. The
-    window must have no unanswered tool calls and no pending reasoning."""
+    """Return a copy of the window that can be appended to without affecting the original. No tool
+    call in the window may lack its result, and no reasoning may lack the message that it leads
+    to."""
     roles = set(closed.reasoning_roles)
     return replace(closed.copy(), open_calls={}, pending_reasoning={}, reasoning_roles=roles)

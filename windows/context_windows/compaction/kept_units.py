@@ -20,18 +20,19 @@ from context_windows.window.items import Item, window_bytes
 from context_windows.window.units import Analysis, Unit, find_provider_summary
 
 TASK_SHARE = 0.4
-"""Maximum share of the window for protected user requests, their answers and plans. Messages are
-measured as if they were truncated as far as possible."""
+"""Maximum fraction of the window for the messages that are exempt from eviction because they
+describe the current task: user requests, their answers, and plans. Each message is measured at its
+shortest truncated size."""
 PLANS_SHARE = 0.15
-"""Maximum share of the window for protected plans and to-do lists. It counts toward
-`TASK_SHARE`."""
+"""Maximum fraction of the window for the plans and to-do lists that are exempt from eviction. It is
+part of `TASK_SHARE`, not in addition to it."""
 TOOLS_SHARE = 0.5
-"""Maximum share of the window for the protected calls and results of the tools in
-`exclude_tools`."""
+"""Maximum fraction of the window for the tool calls and results that are exempt from eviction
+because their tool is listed in the option `exclude_tools`."""
 
 SHORT_REQUEST_CHARS = 200
-"""An earlier user request of at most this many characters is not protected from eviction, because
-it can be quoted instead."""
+"""The length in characters up to which an earlier user request may always be evicted. Such a
+request is short enough to be copied into the window's list of past user messages."""
 
 _COMMAND = re.compile(rb"```|Action:|</\w")
 """Matches a command in the answer of an agent that writes its commands as text, not as tool
@@ -50,8 +51,9 @@ _ITEM_TOOL = re.compile(r"task_?create|(?:add|create)_?todo", re.ASCII | re.IGNO
 
 @dataclass(slots=True)
 class KeptUnits:
-    """Protects important messages from eviction, by marking them in `analysis`. `room` is the
-    number of tokens available for messages, and must be positive."""
+    """Exempts important messages from eviction, such as the user's task and the agent's plan, by
+    marking them in `analysis`. `room` is the number of tokens available for messages, and must be
+    positive."""
 
     items: Sequence[Item]
     analysis: Analysis
@@ -77,22 +79,22 @@ class KeptUnits:
                 self.analysis.whole_calls.update(names)
 
     def keep_opening(self) -> None:
-        """Protect the first messages if an app has put standing context there, such as rules or
-        files."""
+        """Exempt the conversation's first messages from eviction if an app uses them for background
+        material, such as project rules or file contents."""
         if opening := find_opening(self.items):
             units = [self.analysis.unit_of[self.items.index(item)] for item in opening]
             self._keep([*dict.fromkeys(units)], TASK_SHARE)
 
     def keep_first_answers(self, turns: Sequence[Turn]) -> None:
-        """Protect the answers to the earlier user requests that are already protected. Without its
-        answer, an old request would look like a part of the next request."""
+        """Exempt from eviction the model's answer to each earlier user request that is itself
+        exempt. Without its answer, an old request would look like a part of the next request."""
         for turn in turns[:-1]:
             if turn.steps and turn.request in self.analysis.first:
                 self._keep(turn.steps[-1][:1], TASK_SHARE)
 
     def keep_task(self, turns: Sequence[Turn]) -> None:
-        """Protect the user requests that may state the current task. An earlier request is
-        protected together with the model's last response to it."""
+        """Exempt from eviction the user requests that may state the current task: the newest
+        request, and earlier long requests together with the model's last response to each."""
         # A provider's summary replaces everything before it.
         start, _ = find_provider_summary(self.items) or (0, 0)
         requests = [turn for turn in turns if turn.request and turn.request.positions[0] >= start]
@@ -109,8 +111,8 @@ class KeptUnits:
             self._keep([first, *self._last_step(requests[0])], TASK_SHARE)
 
     def keep_plans(self) -> None:
-        """Protect the newest call of each planning or to-do tool, and then the newest calls that
-        add single to-do items."""
+        """Exempt the agent's current plan from eviction: the newest call of each planning or to-do
+        tool, and then, as far as they fit, the newest calls that add single to-do items."""
         share_max = min(TASK_SHARE, self._task_share + PLANS_SHARE)
         seen: set[str] = set()
         plans, single_items = [], []
@@ -128,8 +130,9 @@ class KeptUnits:
                 self.analysis.whole_calls.add(call_id)
 
     def _has_bare_outputs(self, turns: Sequence[Turn]) -> bool:
-        """Whether the agent seems to receive the output of its commands as unmarked user messages.
-        All outputs then look like user requests, and the first request is the real task."""
+        """Whether the agent seems to write commands as plain text and to receive their output as
+        ordinary user messages. In such a conversation, only the first user message is the real
+        task."""
         steps = [step for turn in turns for step in turn.steps]
         if any(len(step) > 1 or len(step[0].positions) > 1 for step in steps):
             return False
@@ -141,8 +144,8 @@ class KeptUnits:
         return turn.steps[-1] if turn.steps else []
 
     def _calls(self) -> Iterator[tuple[Unit, dict[str, str]]]:
-        """Yield each unit that contains tool calls, newest first, with its tool names by call
-        id."""
+        """Yield each group of messages that contains tool calls, newest first, together with a dict
+        from call id to tool name."""
         for unit in reversed(self.analysis.units):
             linked = [item for at in unit.positions if not (item := self.items[at]).is_plain]
             parts = [info for item in linked for _, info in item.active_parts()]
@@ -150,8 +153,9 @@ class KeptUnits:
                 yield unit, calls
 
     def _keep(self, units: list[Unit], share_max: float, whole_calls: Container[str] = ()) -> bool:
-        """Protect all of these units, or none if the protected units would then exceed `share_max`
-        of the window. Returns whether the units were protected."""
+        """Exempt these groups of messages from eviction, and return True. Does nothing and returns
+        False if the messages kept for the task would then exceed the fraction `share_max` of the
+        window."""
         new = [self._least_share(each, whole_calls) for each in units if not each.floor]
         if new and self._task_share + sum(new) > share_max:
             return False
@@ -161,8 +165,9 @@ class KeptUnits:
         return True
 
     def _least_share(self, unit: Unit, whole_calls: Container[str] = ()) -> float:
-        """Return the share of the window that a unit takes when it is truncated as far as possible.
-        The results of the tool calls `whole_calls` are not truncated."""
+        """Return the fraction of the window that a group of messages takes when it is truncated as
+        far as possible. The results of the tool calls with ids in `whole_calls` are measured in
+        full."""
         tokens = shorten(self.items, unit.positions, 0, whole_calls).tokens
         size = window_bytes([self.items[position] for position in unit.positions])
         return max(tokens / self.room, len(unit.positions) / self.items_max, size / self.bytes_max)

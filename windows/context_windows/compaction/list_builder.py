@@ -1,4 +1,7 @@
-"""Builds the list: one message with the identifiers, sentences and quotes from removed messages.
+"""Builds the *list*: one message that reminds the model of details from removed messages.
+
+It contains identifiers such as ids and paths, single sentences (*notes*), or the full text of user
+messages (*quotes*).
 
 Invariants: after a compaction, a window contains at most one list. The list is never the last item,
 and never separates a tool call from its result. Each entry comes from one message, so that erasing
@@ -50,85 +53,102 @@ from context_windows.window.synthetic_items import ListItem, RecalledItem, list_
 from context_windows.window.units import Analysis
 
 VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 1_000
-"""The limits for listed identifiers: a share of the tokens available for messages, and an absolute
-number of tokens."""
+"""Two limits on the space for identifiers, such as ids and paths, saved from evicted messages.
+`VALUES_SHARE` is a fraction of the tokens available for messages, and `VALUES_TOKENS_MAX` is a
+number of tokens. The lower limit applies."""
+# The absolute limit matters because the list is stored with every record of the context.
 NOTES_SHARE, NOTES_TOKENS_MAX = 0.5, 8_000
-"""The limits for a list that includes notes: a share of the tokens available for messages, and an
-absolute number of tokens. The absolute limit matters because the list is stored with every record
-of the context."""
+"""Two limits on the space for all sentences and identifiers saved from evicted messages.
+`NOTES_SHARE` is a fraction of the tokens available for messages, and `NOTES_TOKENS_MAX` is a number
+of tokens. The lower limit applies."""
 
 QUOTES_SHARE = 0.15
-"""Maximum share of the tokens available for messages that quotes of removed user messages may
-take."""
+"""Maximum fraction of the tokens available for messages that may be spent on repeating the text of
+evicted user messages."""
 NEWEST_QUOTES = 3
-"""The number of newest removed user messages that are quoted before any others, because they may
-state the current task."""
+"""When the window repeats the text of evicted user messages, this many of the newest get space
+first, because they may state the current task."""
 DENIAL_DIVISOR = 4
-"""Short user messages are preferred as quotes. The length of a message that forbids or retracts
-something is divided by this number, so that it is more likely to be kept."""
+"""Favours user messages that forbid or retract something, when choosing which evicted messages to
+repeat in the window. The shortest messages are chosen first, and the length of such a message is
+divided by this number."""
 
 HIDDEN_MAX = 48
-"""Maximum number of identifiers that the list remembers without showing them to the model."""
+"""Maximum number of identifiers from evicted messages that are stored in reserve without being sent
+to the model. A later compaction may show them."""
 
 CANDIDATES_MAX = 600
-"""Maximum number of identifiers that are considered for the list."""
+"""Maximum number of identifiers, such as ids and paths, that a compaction considers keeping from
+evicted messages. The highest-ranked are considered."""
 SEARCHED_BYTES_MAX = 2 * JSON_CHARS_MAX
-"""Maximum total size of the removed messages that one compaction searches. For identifiers, text
-and tool calls are searched before tool results, each newest first."""
+"""Maximum number of bytes of removed messages that one compaction searches for identifiers or
+sentences to keep. It bounds the time that a compaction takes."""
 LARGE_PARTS_MAX = 4
-"""Maximum number of parts that are searched in a message larger than `SEARCHED_BYTES_MAX`."""
+"""In a very large removed message (above `SEARCHED_BYTES_MAX`), only this many parts are searched
+for identifiers and sentences to keep."""
 NEW_NOTES_MAX = 2_000
-"""A compaction stops searching for notes once it has found this many sentences."""
+"""The number of candidate sentences at which a compaction stops searching the evicted messages for
+sentences to keep."""
 RARE_MAX, COMPARED_NOTES_MAX = 4, 64
-"""Limits for matching a retraction with earlier notes. A word is rare if at most `RARE_MAX` notes
-contain it. For a common word, only the newest `COMPARED_NOTES_MAX` notes are compared."""
+"""Limits for finding the earlier sentence that a user takes back, by the words that both sentences
+share.
+
+A word counts as rare if at most `RARE_MAX` sentences contain it. For a common word, only the newest
+`COMPARED_NOTES_MAX` sentences are compared.
+"""
 COMPARED_BYTES_MAX = 65_536
-"""How many bytes of the newest messages are checked for an identifier before it is listed. An
-identifier that the model can still read there is not shown."""
+"""How many bytes of the window's newest messages are checked for duplicates before an identifier
+from an evicted message is shown to the model. An identifier that still appears there is not
+repeated."""
 
 CHOSEN_FACTOR = 6
-"""How many times more an identifier weighs if a person or a model wrote it, compared with an
-identifier that a tool returned."""
+"""When identifiers from evicted messages are ranked for keeping, one that a person or a model wrote
+scores this many times higher than one that a tool returned."""
 COUNTED_KINDS = ("name", "path")
-"""The kinds of identifiers whose weight grows with each use. Ids are excluded, because an id that
-many tool results repeat is not more likely to be needed."""
+"""The categories of identifiers that are more likely to be kept the more often evicted messages
+mention them: names in code, and file paths. Ids are excluded, because tool results often repeat ids
+that nobody needs."""
 CROWD_SIZE = 6
-"""If one message part contains more than this many values with the same key, as search results do,
-their weights are reduced in proportion."""
+"""The number of identifiers with the same label, such as `id`, that one message part may contain
+before they are ranked lower for keeping. This stops a long search result from displacing all other
+identifiers."""
 WEIGHT_UNIT = 64
 KEPT_PERCENT = 80
-"""The percentage of its weight that a listed identifier keeps at each compaction, so that old
-identifiers fade."""
+"""The percentage of its score that an identifier saved from an evicted message retains at each
+compaction, so that newer identifiers gradually displace it."""
 
 _WORD_BYTE = re.compile(rb"\w")
 
 
 class ListRoom(NamedTuple):
-    """The token limits for the list of identifiers and notes. A limit of 0 omits that kind of
-    entry."""
+    """The token limits for the message that lists identifiers and text saved from evicted messages.
+    A limit of 0 disables that kind of entry."""
 
     values: int
-    """Maximum tokens of the list with only its identifiers."""
+    """Maximum tokens for the identifiers, such as ids and paths, saved from evicted messages,
+    including their heading."""
     notes: int
-    """Maximum tokens of the whole list, including its notes or quotes."""
+    """Maximum tokens for everything that is saved from evicted messages: identifiers, plus
+    sentences or whole user messages."""
     quotes: int = 0
-    """Maximum tokens for quotes of whole user messages. If this is not 0, the list contains such
-    quotes instead of single sentences."""
+    """Maximum tokens for repeating evicted user messages in full. If this is not 0, whole messages
+    are saved instead of single sentences."""
 
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
-    """Return all items except the list of identifiers and notes."""
+    """Return the items without the generated message that lists identifiers and text saved from
+    evicted messages."""
     return [item for item in items if type(item) is not ListItem]
 
 
 def with_list(
     before: Sequence[Item], after: Sequence[Item], room: ListRoom, analysis: Analysis
 ) -> list[Item]:
-    """Return the compacted items `after` with a list of identifiers and notes inserted.
+    """Return the compacted items `after`, plus a generated message that lists identifiers and text
+    saved from the removed messages. No message is added if there is nothing to show.
 
-    The entries come from the old list in `before`, and from the messages that the compaction
-    removed or edited. `analysis` must describe `after`. No list is inserted if there is nothing to
-    show.
+    `before` contains the items before the compaction, including any previous list, whose entries
+    may be carried over. `analysis` must describe `after`.
     """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
@@ -147,8 +167,9 @@ def with_list(
 def _renewed_entries(
     old: Sequence[ListEntry], lost: Sequence[MessageItem], after: Sequence[Item], room: ListRoom
 ) -> tuple[ListEntry, ...]:
-    """Choose the entries of the new list, from the `old` entries and from the `lost` messages,
-    which were removed or edited. `after` is the compacted window."""
+    """Choose the identifiers and text to save from removed messages. The candidates are the
+    previously saved entries `old`, and the contents of the messages `lost`, which this compaction
+    removed or edited. `after` is the compacted window."""
     present_seqs = {item.seq for item in after}
     removed = [item for item in lost if item.seq not in present_seqs]
     old_notes = [entry for entry in old if entry.is_note and entry.seq not in present_seqs]
@@ -172,7 +193,8 @@ def _renewed_entries(
 def _renewed_notes(
     old: Sequence[ListEntry], removed: Sequence[MessageItem], tokens_max: int
 ) -> tuple[ListEntry, ...]:
-    """Choose the best sentences among the `old` notes and the `removed` messages."""
+    """Choose the most informative sentences that fit into `tokens_max`, among the previously saved
+    sentences `old` and the sentences of the newly `removed` messages."""
     sentences = [entry for entry in old if entry.key != QUOTE]
     return _best_notes([*sentences, *_new_notes(sentences, removed)], tokens_max)
 
@@ -185,11 +207,10 @@ def _with_list_item(items: Sequence[Item], analysis: Analysis, listed: ListItem)
 def _position(
     items: Sequence[Item], analysis: Analysis, entries: Sequence[ListEntry]
 ) -> int | None:
-    """Return the position at which to insert the list, or None if the list would be the last item.
-
-    The list follows the system messages and the protected first messages, so that these stay in the
-    prompt cache. It precedes a protected user request that is newer than all quotes.
-    """
+    """Return the position at which to insert the message that lists details from evicted messages,
+    or None if it would be the last item of the window."""
+    # The list follows the system messages and the protected first messages, so that these stay in
+    # the prompt cache. It precedes a protected user request that is newer than all quotes.
     quoted = max([entry.seq for entry in entries if entry.key == QUOTE], default=None)
     for position, item in enumerate(items):
         if type(item) is RecalledItem or not item.is_plain:
@@ -201,7 +222,8 @@ def _position(
 
 
 def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
-    """Yield a quote for each text in these messages that the user has certainly written."""
+    """Yield a list entry with the full text of each removed user message, so that the window can
+    repeat it. Text that an app or a tool may have generated is skipped."""
     for item, part, typed, is_certain in typed_texts(removed):
         if is_certain and SIGN not in typed:
             text = typed.replace(QUOTES_END, f"({QUOTES_END[1:-1]})")
@@ -217,15 +239,16 @@ def _new_quotes(removed: Sequence[MessageItem]) -> Iterator[ListEntry]:
 
 
 def _is_counted_by_server(item: MessageItem) -> bool:
-    """Whether the server counted the message's tokens. A count that a client supplied is recognized
-    by its lack of a message overhead."""
+    """Whether the message's token count was computed by the server, rather than supplied by the
+    client."""
+    # Only the server's count includes the overhead of a message.
     parts = sum([item.part_tokens(part) for part, _ in item.active_parts()])
     return item.tokens >= parts + MESSAGE_OVERHEAD_TOKENS
 
 
 def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry, ...]:
-    """Choose the quotes that fit: the newest few first, and then the shortest. Returns them in the
-    order of their messages. If several quotes have the same text, only the newest is considered."""
+    """Choose which evicted user messages to repeat in the window: the newest few, and then the
+    shortest that fit. Returns them in chronological order, without duplicates."""
     in_order = sorted(quotes, key=attrgetter("seq"))
     newest_first = [*{entry.value: entry for entry in in_order}.values()]
     newest_first.sort(key=lambda entry: -entry.seq)
@@ -244,8 +267,8 @@ def _best_quotes(quotes: Sequence[ListEntry], room: ListRoom) -> tuple[ListEntry
 
 
 def _ranked(old: Sequence[ListEntry], lost: Sequence[MessageItem]) -> list[ListEntry]:
-    """Return one entry for each distinct identifier in the `old` entries and the `lost` messages,
-    with the highest weight first."""
+    """Rank the identifiers that could be kept, most important first and without duplicates. They
+    come from the previously saved entries `old`, and from the removed or edited messages `lost`."""
     weights = Counter({entry.value: entry.weight * KEPT_PERCENT // 100 for entry in old})
     entries = {entry.value: entry for entry in old}
     fresh: Counter[str] = Counter()
@@ -293,8 +316,9 @@ def _mentioned_values(part: Mapping[str, Any], role: str) -> list[str]:
 def _searched(
     lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]
 ) -> list[MessageItem]:
-    """Choose the messages to search, up to `SEARCHED_BYTES_MAX`. Newer messages come first, and the
-    messages for which `comes_later` is true come last."""
+    """Choose which removed messages to search for details worth keeping, up to `SEARCHED_BYTES_MAX`
+    in total. Newer messages are preferred. Messages for which `comes_later` is true get the lowest
+    priority."""
     chosen: dict[int, MessageItem] = {}
     free_bytes = SEARCHED_BYTES_MAX
     for item in sorted(lost, key=lambda item: (comes_later(item), -item.seq)):
@@ -310,8 +334,8 @@ def _parts(item: MessageItem) -> list[dict[str, Any]]:
 
 
 def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list[ListEntry]:
-    """Return a note for each sentence of the `removed` messages that is not a note yet, in
-    order."""
+    """Return a scored entry for each sentence of the `removed` messages, in order. Sentences that
+    are already among the saved entries `old` are skipped."""
     earlier: Counter[bytes] = Counter()
     for _, message_notes in groupby(old, lambda entry: entry.seq):
         earlier.update(words_in([entry.value for entry in message_notes]))
@@ -328,11 +352,11 @@ def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list
 
 
 def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[ListEntry]:
-    """Raise the weight of each `new` note in which the user retracts an earlier note, and return
-    `new`.
+    """Raise the score of each sentence in `new` in which the user takes back an earlier sentence,
+    and return `new`.
 
-    A retraction has few new words, and so a low weight. But it must be kept as long as the note
-    that it retracts, so it is made to outweigh that note.
+    The retraction then outranks the earlier sentence, so the window does not keep an outdated
+    statement while dropping its correction.
     """
     denials = [at for at, each in enumerate(new) if each.key == "user" and may_retract(each.value)]
     if not denials:
@@ -349,8 +373,8 @@ def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[Li
 
 
 def _index_user_notes(notes: Sequence[ListEntry]) -> dict[bytes, list[int]]:
-    """Map each word to the positions of the user's notes that contain it. Short words are
-    ignored."""
+    """Build an inverted index of the user's sentences in `notes`: map each word to the positions of
+    the sentences that contain it. Short words are ignored."""
     notes_by_word: defaultdict[bytes, list[int]] = defaultdict(list)
     for position, note in enumerate(notes):
         if note.key == "user":
@@ -363,8 +387,10 @@ def _index_user_notes(notes: Sequence[ListEntry]) -> dict[bytes, list[int]]:
 def _denied_notes(
     denial: str, position: int, notes_by_word: Mapping[bytes, list[int]]
 ) -> list[int]:
-    """Return the positions of the earlier notes that the `denial` at `position` may retract. Such
-    a note contains at least a third of the denial's words, including a rare word."""
+    """Return the positions of the earlier sentences that the sentence `denial`, at `position`, may
+    take back. They are found by the words that they share with it. `notes_by_word` maps each word
+    to the sentences that contain it."""
+    # A match contains at least a third of the denial's words, including a rare word.
     matches = [notes_by_word[word] for word in words_in([denial]) if word in notes_by_word]
     shared_words = Counter(note for notes in matches for note in notes[-COMPARED_NOTES_MAX:])
     with_rare_word = {note for notes in matches if len(notes) <= RARE_MAX for note in notes}
@@ -392,9 +418,10 @@ def _sentences(removed: Sequence[MessageItem]) -> dict[MessageItem, dict[str, in
 
 
 def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
-    """Return an upper bound for the tokens of a sentence without a stored count. The bound is the
-    sentence's size in bytes, or the tokens of its message if that is lower and the server counted
-    the whole message."""
+    """Return an upper bound for the tokens of one sentence of the message, without running a
+    tokenizer."""
+    # The bound is the sentence's size in bytes, or the tokens of its message if that is lower and
+    # the server counted the whole message.
     size = token_bound(sentence) + 2
     counted = sum(item.counts or [part.tokens for part in item.parts])
     if item.tokens < counted + MESSAGE_OVERHEAD_TOKENS:
@@ -403,8 +430,8 @@ def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
 
 
 def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
-    """Choose the notes with the highest weights that fit into `tokens_max`, preferring newer notes
-    in a tie. Returns them in the order of their messages."""
+    """Choose the highest-scoring sentences that fit into `tokens_max`, preferring newer sentences
+    in a tie. Returns them in chronological order."""
     kept, lines = [], set()
     for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
         note = notes[at]
@@ -430,8 +457,12 @@ def _chosen(
     quotes: Sequence[ListEntry],
     tokens_max: int,
 ) -> tuple[ListEntry, ...]:
-    """Choose the identifiers to keep, and return them in the order of their messages. An identifier
-    is kept hidden if it does not fit, or if the window or a quote already contains it."""
+    """Choose which of the `ranked` identifiers to show to the model within `tokens_max`, and return
+    them in chronological order.
+
+    Identifiers that do not fit, or already appear in `window` or `quotes`, are returned with
+    `is_shown` false, up to `HIDDEN_MAX` of them.
+    """
     # Ignore the last question. An app may shorten it in the next call, which must produce the same
     # list.
     window = window[:-1] if window and window[-1].is_question() else window

@@ -60,52 +60,64 @@ class Edit(Protocol):
 
 
 RESERVE_DIVISOR = 4
-"""The target size divided by this number is reserved for earlier messages, as far as the trigger
-allows. Without the reserve, large protected messages would cause everything else to be evicted."""
+"""A compaction tries to leave 1/`RESERVE_DIVISOR` of the size that it aims for to earlier messages.
+Otherwise one large message that must stay, such as the newest, would push out all others."""
 
 KEPT_ANSWERS_SHARE = 0.1
-"""The share of the available tokens that protected answers may take beyond their shortest truncated
-size."""
+"""The token allowance for the model's answers that stay in the window with earlier user requests,
+as a fraction of the tokens available for messages. The answers are never truncated to less than
+this allowance plus their shortest possible size."""
 
 PAUSE_TRIGGER, PAUSE_TARGET = 0.84, 0.7
-"""Once the prompt cache has expired, a window is compacted if it exceeds `PAUSE_TRIGGER` times its
-normal target size. It is then shrunk to `PAUSE_TARGET` times that size."""
+"""Thresholds for compacting early after a pause in which the provider's prompt cache has expired.
+
+Both are fractions of the size to which a normal compaction shrinks the window. A window above
+`PAUSE_TRIGGER` of that size is shrunk to `PAUSE_TARGET` of it.
+"""
 
 EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
-"""Thresholds for compacting a chat early (see `_expects_temporary_text`). The earlier messages must
-exceed `EARLY_TRIGGER` of the trigger size, and the new question must exceed `LONG_QUESTION_SHARE`
-of the tokens available for messages."""
+"""Thresholds for compacting a nearly full chat early when an unusually long question arrives.
+
+The chat is nearly full above `EARLY_TRIGGER` of the size at which compaction normally starts. A
+question is long above `LONG_QUESTION_SHARE` of the tokens available for messages.
+"""
 
 STEP_TARGET = 0.9
-"""The share of the target size to which the strategy `auto` shrinks a chat that has just reached
-its trigger. This sets the fixed amount that each compaction removes (see `_even_goal`)."""
+"""The strategy `auto` removes the same number of tokens in each compaction of a chat. That number
+is chosen so that a window which has just become full shrinks to this fraction of its configured
+size after compaction."""
 
 
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
-"""A compaction keeps an unread block of recalled messages if it takes at most `KEPT_BLOCK_SHARE` of
-the tokens that the protected messages leave free. It keeps the user's profile if that takes at most
-`KEPT_PROFILE_SHARE` of the rest."""
+"""Limits for the search results that survive a compaction, as fractions of the tokens that would be
+free if all evictable messages were removed.
+
+`KEPT_BLOCK_SHARE` applies to the results for the newest question. `KEPT_PROFILE_SHARE` applies to
+the user's profile, out of the tokens that then remain.
+"""
 
 WINDOW_BYTES_MAX = 16 << 20
-"""Maximum size of a window's JSON, including a share of its files (`FILE_WEIGHT_DIVISOR`).
+"""Maximum size of a window in bytes: its JSON, plus a fraction of the size of its attached files.
 
 Above this size, the oldest files are removed, and then old messages are evicted. The token budget
-does not bound the size: an image costs few tokens, and a client's `token_count` may be 0.
+alone does not bound the size, because a large image costs few tokens, and a client may report a
+token count of 0.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Strategy:
-    """The parsed rules by which a policy shrinks a window. The `edits` run in order until the
-    window is small enough, and old messages are evicted if it is still too large."""
+    """The rules for shrinking a window, parsed from a strategy's name and config. The `edits`, such
+    as clearing old tool results, run first. Old messages are evicted if the window is still too
+    large."""
 
     edits: tuple[Edit, ...] = ()
     limit: int | None = None
     """Maximum number of messages, or None. Exceeding it triggers a compaction even if the tokens
     fit."""
     manual: bool = False
-    """Whether compaction is left to the client or a compactor. The store then evicts messages only
-    when the window exceeds its budget or another hard limit."""
+    """Whether compaction is left to the client, or to a model or webhook that writes summaries. The
+    store then evicts messages only when the window exceeds its budget or another hard limit."""
     compactor: Compactor | None = None
     """The settings of the model or webhook that writes summaries, or None. If a compactor is set,
     `manual` is true."""
@@ -113,38 +125,44 @@ class Strategy:
     """The number of messages at the start of the conversation that are never evicted, not counting
     system messages."""
     keeps_question: bool = False
-    """Whether the last user message is always treated as a question, never as the output of a
-    command. A question is truncated only after the messages of `keep_first`."""
+    """Whether the last user message is truncated only as a last resort, after the first messages
+    that `keep_first` keeps. Otherwise it may be truncated before them, because some agents send
+    command output as user messages."""
     is_auto: bool = False
-    """Whether the rules of the strategy `auto` apply. It protects an app's opening messages, the
-    task and the plan (`kept_units`), evicts agent steps without truncating them, and quotes the
-    evicted user messages."""
+    """Whether this is the default strategy, `auto`. It keeps the user's task and the agent's plan,
+    evicts old tool calls instead of truncating them, and repeats the text of evicted user
+    messages."""
     cache_lifetime_ms: int = 0
     """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
     window is compacted early. 0 disables early compaction after pauses."""
     kept_tools: frozenset[str] = frozenset()
     """The names of the tools whose calls and results are protected from eviction."""
     identifiers: bool = False
-    """Whether the window keeps a list of the identifiers from removed messages."""
+    """Whether the window keeps a list of the identifiers, such as ids and paths, from removed
+    messages."""
     notes: bool = False
     """Whether the window keeps the most informative sentences of removed messages."""
     compress: Compression | None = None
     """How tool results are compressed when they are appended, or None for no compression."""
     checksum: int = field(default=0, compare=False)
-    """A checksum of the settings that decide what is removed. The node's `Limits` uses it to detect
-    that a window was built under other settings."""
+    """A checksum of the settings that decide what is removed. The server uses it to detect that a
+    stored window was built with different settings."""
 
     @property
     def has_list(self) -> bool:
-        """Whether the window keeps a list of identifiers, sentences or quotes from removed
-        messages."""
+        """Whether the window includes a generated message with details saved from removed messages:
+        identifiers, single sentences, or the text of user messages."""
         return self.identifiers or self.notes or self.is_auto
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The limits of a window, and the strategy that enforces them. The ratios must satisfy 0 <
-    `target_ratio` < `trigger_ratio` <= 1."""
+    """The limits of a window, and the strategy that enforces them.
+
+    A compaction starts when the messages exceed `trigger_ratio` of the available tokens, and
+    shrinks them to `target_ratio`. The ratios must satisfy 0 < `target_ratio` < `trigger_ratio` <=
+    1.
+    """
 
     budget: int
     """Maximum number of tokens for the window's items."""
@@ -154,12 +172,13 @@ class Plan:
     items_max: int
     bytes_max: int = WINDOW_BYTES_MAX
     list_tokens: int = 0
-    """The tokens of the list of identifiers and notes while a compaction has taken that list out of
-    the window. 0 at all other times."""
+    """The tokens of the generated message that lists details from evicted messages. A compaction
+    takes that message out of the window while it runs, and remembers its size here. 0 at all other
+    times."""
 
     def room(self, window: Window) -> int:
-        """Return the tokens available for ordinary messages: the budget minus the pinned prefix
-        (system and pinned messages)."""
+        """Return the tokens available for ordinary messages: the budget minus the system and pinned
+        messages."""
         return max(0, self.budget - window.prefix_tokens)
 
     def target(self, window: Window) -> int:
@@ -168,8 +187,12 @@ class Plan:
         return share(self.room(window), self.target_ratio)
 
     def analyse(self, window: Window) -> Analysis:
-        """Group the window's items into units and turns, and mark the units that this plan protects
-        from eviction. Blocks of recalled messages are left out, also from the positions."""
+        """Group the window's messages into turns and into sets that must stay together, and mark
+        those that must not be evicted.
+
+        Inserted search results are ignored, so positions in the result refer to the window without
+        them.
+        """
         items, strategy = without_blocks(window.items), self.strategy
         analysis = analyse(items, strategy.keep_first)
         limits = self.room(window), self.items_max, self.bytes_max
@@ -187,14 +210,16 @@ class Plan:
         return analysis
 
     def shrunk(self, count: int) -> int:
-        """Return the value to shrink to after a limit of `count` messages, items or bytes was
-        exceeded: max(1, ⌊count·target/trigger⌋)."""
+        """Return how many messages, items or bytes to keep after their limit, `count`, was
+        exceeded. The limit is scaled by `target_ratio / trigger_ratio`, so that the window has
+        space to grow again. The result is at least 1."""
         return max(1, share(count, self.target_ratio / self.trigger_ratio))
 
 
 def derived_trigger(strategy: Strategy) -> float:
-    """Return the default trigger ratio: 1.0 if the strategy evicts by itself, or 0.7 if a client or
-    a compactor writes summaries and needs time for that."""
+    """Return the default fraction of the available tokens at which compaction starts. It is 1.0 if
+    the strategy only evicts, and 0.7 if a client, model or webhook writes summaries, which takes
+    time."""
     return 0.7 if strategy.manual else 1.0
 
 
@@ -208,12 +233,14 @@ class Ratios(NamedTuple):
 
 
 def resolve_ratios(trigger: float | None, target: float | None, strategy: Strategy) -> Ratios:
-    """Return the trigger and target ratios, with defaults for those that are None.
+    """Return the fractions of the available tokens at which a compaction starts (`trigger`) and to
+    which it shrinks the window (`target`), with defaults for those that are None.
 
-    The default target is min(0.5, trigger * 5/7). It also replaces a target that is not below the
-    trigger, which can happen when a named policy changes to a strategy with a lower default
-    trigger.
+    The default `target` is min(0.5, trigger * 5/7). It also replaces a `target` that is not below
+    `trigger`.
     """
+    # Such a target can arise when a named policy changes to a strategy with a lower default
+    # trigger.
     if trigger is None:
         trigger = derived_trigger(strategy)
     if target is None or target >= trigger:
@@ -232,27 +259,29 @@ class Outcome:
 
     changed: bool
     forced: bool
-    """Whether the store had to compact although the strategy leaves that to a client or a
-    compactor, because the window exceeded its budget or another hard limit (W1)."""
+    """Whether this was an emergency eviction: the window exceeded a hard limit before the client or
+    the summarizer that is responsible for compacting it had done so (W1)."""
     reason: str = ""
-    """Why the compaction ran: the exceeded limit (`trigger`, `budget`, `limit`, `items` or
-    `bytes`), or `pause` if the prompt cache had expired. Empty if no compaction was due."""
+    """Why the compaction ran, or empty if none was needed.
+
+    `trigger` and `budget` mean too many tokens, `limit` and `items` too many messages, and `bytes`
+    too large a size. `pause` means that the prompt cache had expired.
+    """
     skipped: tuple[Range, ...] = ()
     """The ranges of the messages that an edit, such as `skip_parts`, removed completely."""
     evicted: tuple[Range, ...] = ()
     """The ranges of the evicted messages, including the messages that an evicted summary
     covered."""
     unsummarized: tuple[Range, ...] = ()
-    """The ranges of the messages that were evicted before the strategy's compactor had summarized
-    them."""
+    """The messages that had to be evicted before the summarizing model or webhook had processed
+    them, as ranges of sequence numbers."""
 
 
 NOTHING = Outcome(changed=False, forced=False)
 
 
 def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outcome:
-    """Shrink the window in place to its target size if a compaction is due. The call is cheap
-    otherwise.
+    """Shrink the window in place if it has outgrown the plan's limits. The call is cheap otherwise.
 
     After an append, pass the new message as `arrival`. A long pause before it, or an unusually long
     question, may cause an early compaction.
@@ -278,8 +307,8 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
 
 
 def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
-    """Take the list of identifiers and notes out of the window, compact the messages, and then
-    insert a new list if the strategy keeps one."""
+    """Compact the window's messages, and then rebuild the generated message that lists details from
+    evicted messages, if the strategy uses one."""
     before = window.items
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if not listed and not plan.strategy.has_list:
@@ -308,12 +337,10 @@ def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
 
 def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
     """Whether to compact early, because an already compacted chat is nearly full and its new
-    question is unusually long.
-
-    Apps add retrieved text to the last question, and remove that text in later calls. If the
-    question's size decided whether the window is compacted, the window's beginning would move back
-    and forth.
-    """
+    question is unusually long."""
+    # Apps add retrieved text to the last question, and remove that text in later calls. If the
+    # question's size decided whether the window is compacted, the window's beginning would move
+    # back and forth.
     room = plan.room(window)
     if not (plan.strategy.is_auto and newest.tokens > LONG_QUESTION_SHARE * room):
         return False
@@ -326,12 +353,10 @@ def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
 
 
 def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
-    """Rebuild the window's list of identifiers and notes after messages were removed or edited.
-    `before` contains the window's items before that change.
-
-    Identifiers may take half of the tokens that the messages leave free, and a list with notes two
-    thirds. The list may always keep its previous size if that fits.
-    """
+    """Rebuild the generated message that lists identifiers and text saved from removed messages.
+    Call this after messages were removed or edited, with the window's earlier items as `before`."""
+    # Identifiers may take half of the tokens that the messages leave free, and a list with notes
+    # two thirds. The list may always keep its previous size if that fits.
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if listed:
         window.replace_items(without_lists(window.items))
@@ -375,11 +400,10 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
 
 
 def _compact_around_block(window: Window, plan: Plan) -> Outcome:
-    """Compact a window that contains blocks of recalled messages, so that no strategy has to handle
-    them.
+    """Compact a window into which search results were inserted.
 
-    First removes all blocks except the user's profile and a block that no model has read. If that
-    is not enough, compacts the other items into the space that these two blocks leave.
+    Old search results are removed first. If that is not enough, the messages are compacted too. The
+    user's profile and the results for an unanswered question are kept if they fit.
     """
     before = window.items
     block, profile = unread_block(before), profile_block(before)
@@ -414,8 +438,8 @@ def free_tokens(window: Window, plan: Plan) -> int:
 
 
 def room_for_block(window: Window, plan: Plan) -> int:
-    """Return the most tokens that a block of recalled messages could take without triggering a
-    compaction, if all evictable messages were removed. The window must contain no blocks."""
+    """Return the most tokens that search results could take in the window if all evictable messages
+    made way for them. The window must not contain search results yet."""
     units = plan.analyse(window).units
     if sum([len(unit.positions) for unit in units if unit.floor]) >= plan.items_max:
         return 0
@@ -424,9 +448,9 @@ def room_for_block(window: Window, plan: Plan) -> int:
 
 
 def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
-    """Choose how to truncate the protected answers to earlier requests, or return None to keep
-    them. They are truncated only as far as the target requires, and keep at least
-    `KEPT_ANSWERS_SHARE`."""
+    """Choose how to truncate the model's answers that stay in the window with earlier user
+    requests. Returns None if they need no truncation."""
+    # They are truncated only as far as the target requires, and keep at least `KEPT_ANSWERS_SHARE`.
     items, whole_calls = window.items, analysis.whole_calls
     answers = [unit for unit in analysis.kept if items[unit.positions[0]].role != "user"]
     positions = [position for unit in answers for position in unit.positions]
@@ -439,14 +463,13 @@ def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shorteni
 
 
 def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
-    """Choose how to truncate the floor (the messages that are never evicted) of a window that is
-    over budget. Returns None if the floor is small enough, or if no truncation makes it fit.
-
-    The newest message and the tool calls that wait for results are truncated first, if they exceed
-    the target. The last user message, and then the protected first messages, are truncated too only
-    if the floor does not fit otherwise, or if they would leave the others less than half of the
-    target. `_floor_attempts` lists the cases.
-    """
+    """Choose how to truncate the messages that cannot be evicted, such as the newest message, in a
+    window that is over budget. Returns None if they are small enough, or if no truncation makes
+    them fit."""
+    # The newest message and the tool calls that wait for results are truncated first, if they
+    # exceed the target. The last user message, and then the protected first messages, are truncated
+    # too only if the floor does not fit otherwise, or if they would leave the others less than half
+    # of the target. `_floor_attempts` lists the cases.
     if window.tokens <= plan.budget:
         return None
     room, target = plan.room(window), plan.target(window)
@@ -470,15 +493,17 @@ class _Attempt(NamedTuple):
     """One way to truncate the floor (the messages that are never evicted)."""
 
     spared: set[Unit]
-    """The units that are not truncated."""
+    """The groups of messages that this attempt leaves untruncated."""
     may_fill_room: bool
-    """Whether the floor only has to fit the budget. Otherwise it is truncated to the target."""
+    """Whether the messages are truncated only enough to fit the budget. Otherwise they are
+    truncated further, to the size that a compaction normally aims for."""
 
 
 def _floor_attempts(
     window: Window, plan: Plan, analysis: Analysis, floor: Sequence[Unit]
 ) -> list[_Attempt]:
-    """Return the ways to truncate the `floor` of a window that is over budget, the best first."""
+    """Return the possible ways to truncate `floor`, the messages that cannot be evicted, in a
+    window that is over budget. The preferred way comes first."""
     room, target, tokens = plan.room(window), plan.target(window), _tokens_of(floor)
     first, last_user = set(analysis.first), _last_user_unless_output(window, plan, analysis)
     # After a task in the first messages, a user message may be the output of a command. Only
@@ -507,8 +532,9 @@ def _floor_attempts(
 
 
 def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> Unit | None:
-    """Return the unit of the last user message. Returns None if there is no such message, or if
-    the strategy `auto` recognizes it as the output of a command."""
+    """Return the group of items that contains the last user message. Returns None if there is no
+    such message, or if the strategy `auto` finds that it is a command's output rather than text
+    from the user."""
     last_user = analysis.last_user
     if last_user is None or not plan.strategy.is_auto:
         return last_user
@@ -574,12 +600,10 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
 
 
 def _even_goal(window: Window, plan: Plan) -> int:
-    """Return the token count to shrink to, chosen so that each compaction of a chat removes the
-    same amount.
-
-    The window then begins at the same message however long the last question is. That matters
-    because an app may shorten the question in its next call.
-    """
+    """Return the token count to shrink the window to, chosen so that each compaction of a chat
+    removes the same number of tokens."""
+    # The window then begins at the same message however long the last question is. That matters
+    # because an app may shorten the question in its next call.
     target, items = plan.target(window), window.items
     if not (items and items[-1].is_plain):
         return target
@@ -590,9 +614,9 @@ def _even_goal(window: Window, plan: Plan) -> int:
 
 
 def _reason(window: Window, plan: Plan) -> str:
-    """Return the name of the exceeded limit: `items` or `bytes` for the hard limits of every
-    window, `budget` with a manual strategy, and otherwise `trigger` (tokens) or `limit`
-    (messages)."""
+    """Return the name of the limit that the window exceeds, for `Outcome.reason`: `items`, `bytes`,
+    `budget` or `trigger` (both for tokens), or `limit` (the strategy's maximum number of
+    messages)."""
     if window.count > plan.items_max:
         return "items"
     if window.size_bytes > plan.bytes_max:
@@ -619,15 +643,17 @@ def _removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Ra
 def _unsummarized(
     before: Sequence[Item], after: Sequence[Item], skipped: Sequence[Range]
 ) -> tuple[Range, ...]:
-    """Return the removed messages that a compactor must still summarize. The `skipped` messages are
-    excluded: each would cost a run of the compactor, and reappear as a summary in the middle of its
-    turn."""
+    """Return the evicted messages that the summarizing model or webhook must still process, as
+    ranges of sequence numbers. `skipped` lists messages that were filtered out on purpose and need
+    no summary."""
+    # Each skipped message would cost a run of the compactor, and reappear as a summary in the
+    # middle of its turn.
     return tuple(without(merged(_removed_messages(before, after)), merged(skipped)))
 
 
 def is_above_trigger(window: Window, plan: Plan) -> bool:
-    """Whether the window's tokens exceed the trigger for a compaction, or the window exceeds a
-    limit on its messages, items or bytes."""
+    """Whether the window has more tokens than the threshold at which compaction starts, or exceeds
+    a limit on its messages, items or bytes."""
     room = plan.budget - window.prefix_tokens
     body = window.tokens - window.prefix_tokens
     if body > (share(room, plan.trigger_ratio) if room > 0 else 0):
@@ -644,8 +670,8 @@ def is_above_trigger(window: Window, plan: Plan) -> bool:
 
 
 def is_due(window: Window, plan: Plan) -> bool:
-    """Whether the window must be compacted now. With a manual strategy, that is the case only above
-    the token budget or the hard limits on items and bytes."""
+    """Whether the window must be compacted now. If the strategy leaves compaction to a client or a
+    summarizer, this is true only above the token budget or the hard limits on items and bytes."""
     if plan.strategy.manual:
         return (
             window.tokens > plan.budget
@@ -656,8 +682,8 @@ def is_due(window: Window, plan: Plan) -> bool:
 
 
 def needs_compaction(window: Window, plan: Plan) -> bool:
-    """Whether the window is above its trigger, and contains messages that a compaction could
-    remove."""
+    """Whether the window has passed the size at which compaction starts, and contains messages that
+    a compaction could remove."""
     if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
         return False
     if plan.strategy.is_auto or plan.strategy.kept_tools or plan.strategy.keep_first:
@@ -670,8 +696,8 @@ def needs_compaction(window: Window, plan: Plan) -> bool:
 
 
 def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
-    """Whether the window would be within its token trigger without its blocks of recalled messages.
-    Blocks are removed automatically, so they are no reason to pay for a summary."""
+    """Whether only inserted search results push the window's tokens over the threshold for
+    compaction. They are removed automatically, so they are no reason to pay for a summary."""
     extents = window.extents or to_extents(window.items)
     recalled = sum([extent.tokens for extent in extents if type(extent) is Recalled])
     body = window.tokens - window.prefix_tokens - recalled
@@ -683,8 +709,8 @@ def _has_evictable(items: Sequence[Item]) -> bool:
 
 
 def over_budget_reason(window: Window, plan: Plan) -> str | None:
-    """Return which protected messages make the window exceed its budget, or None if the window
-    fits.
+    """Return which of the messages that cannot be evicted make the window exceed its budget, or
+    None if the window fits.
 
     These groups are added up in order, and the first that passes the budget is returned:
     `pinned_prefix` (system and pinned messages), `waiting_calls` (tool calls that wait for a

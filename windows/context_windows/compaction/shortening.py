@@ -25,14 +25,16 @@ from context_windows.window.items import Item, MessageItem, as_message, edited
 from context_windows.window.units import Analysis
 
 LEFT_OUT = -1
-"""A special truncation depth, which means that the whole part is removed."""
+"""The value in `Shortening.depths` that means that a message part is removed completely instead of
+being truncated."""
 
 
 class Shortening(NamedTuple):
     """A set of truncations that were chosen, but not yet applied."""
 
     depths: Mapping[int, Mapping[int, int]]
-    """The truncation depth of each affected part, by item position and then by part position."""
+    """How much to truncate each affected part, as `depths[item position][part position]`. Level 1
+    removes the least, and `LEFT_OUT` removes the whole part."""
     tokens: int
     """The total tokens of all items that were passed to `shorten`, after the truncations."""
 
@@ -56,11 +58,11 @@ def shorten(
     """Choose truncations that shrink the items at `positions` to `tokens_max`, or as near as
     possible.
 
-    The largest part is truncated first, one level at a time, so small parts stay intact. If even
-    the deepest truncation would leave more than half of `tokens_max`, a message that contains
-    several agent steps first loses its oldest steps. The tool calls with ids in `whole_calls`, and
-    their results, are not changed.
+    The largest parts are truncated first, so small parts stay intact. The tool calls with ids in
+    `whole_calls`, and their results, are not changed.
     """
+    # If even the deepest truncation would leave more than half of `tokens_max`, a message that
+    # contains several agent steps first loses its oldest steps.
     given = {position: items[position] for position in positions}
     tokens = sum([item.tokens for item in given.values()])
     chosen: dict[int, dict[int, int]] = {}
@@ -90,9 +92,12 @@ def _cut_largest_first(
     excess_tokens: int,
     chosen: dict[int, dict[int, int]],
 ) -> int:
-    """Truncate the largest part by one level, again and again, until `excess_tokens` are saved or
-    no part can shrink. `gains` maps the candidates, as (item, part) positions, to their possible
-    savings. Records the depths in `chosen`, and returns the tokens saved."""
+    """Repeatedly truncate the largest message part a little more, until `excess_tokens` are saved
+    or no part can shrink. Returns the tokens saved.
+
+    `gains` maps each candidate, as (item position, part position), to the most tokens that it can
+    save. The chosen truncation levels are written to `chosen`.
+    """
     saved = 0
     # Token counts are negated, because the heap returns its smallest entry.
     largest = [
@@ -121,11 +126,11 @@ def _gain(item: MessageItem, part: int) -> int:
 
 
 def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]:
-    """Yield (item position, removable part positions) for each agent step of a message except the
-    last.
+    """Yield the older steps that can be dropped from messages which contain a whole series of tool
+    calls and results, as the AI SDK's messages do.
 
-    This applies to messages that contain both tool calls and their results, as the AI SDK's do. A
-    step ends before a `step-start` part, or after each call if the message has no such part.
+    Each step is one response of the model, given as (item position, part positions). The last step
+    of a message is never yielded.
     """
     ids = Counter(info.call_id for item in items.values() for _, info in item.active_parts())
     for position, item in items.items():
@@ -144,8 +149,10 @@ def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]
 
 
 def _step_starts(parts: Sequence[tuple[int, PartInfo]], calls: Iterable[int]) -> set[int]:
-    """Return the part positions at which a step begins, given the positions of the tool `calls`.
-    Trailing parts that a model does not read begin no step."""
+    """Return the part positions at which a new response of the model begins, within a message that
+    contains several. `calls` are the positions of the message's tool calls."""
+    # A step begins at a `step-start` part, or after each call if the message has no such part.
+    # Trailing parts that a model does not read begin no step.
     starts = {at for at, info in parts if info.type == STEP_START} or {at + 1 for at in calls}
     last_visible = max([at for at, info in parts if not info.is_unseen()], default=0)
     return {start for start in starts if start <= last_visible}
@@ -165,7 +172,8 @@ item."""
 
 
 def find_media(items: Sequence[Item]) -> list[PartPosition]:
-    """Return the locations of the parts whose media can be replaced by a note, oldest first."""
+    """Return (item position, part position) for each part whose images or other media may be
+    removed to save space, oldest first."""
     return [
         (position, part)
         for position, item in enumerate(items)
@@ -179,8 +187,9 @@ def find_media(items: Sequence[Item]) -> list[PartPosition]:
 def stripped(
     items: Sequence[Item], analysis: Analysis, chosen: Iterable[PartPosition]
 ) -> list[Item]:
-    """Return the items with the media of the `chosen` parts replaced by notes. A generated image
-    also loses the reasoning that led to it."""
+    """Return the items with the media in the `chosen` parts replaced by a short text such as `[old
+    image cleared]`. For an image that the model generated, the reasoning that led to it is removed
+    too."""
     parts: dict[int, list[int]] = defaultdict(list)
     thoughts: dict[int, list[int]] = {}
     for position, part in chosen:
@@ -205,8 +214,8 @@ def stripped(
 def without_oldest_files(
     items: Sequence[Item], analysis: Analysis, excess: int
 ) -> list[Item] | None:
-    """Return the items with their oldest files replaced by notes, until `excess` bytes are saved or
-    no removable file remains. Returns None if no file can be removed."""
+    """Return the items with their oldest files replaced by a short text, until `excess` bytes are
+    saved or no removable file remains. Returns None if no file can be removed."""
     chosen: list[PartPosition] = []
     for position, part in find_media(items):
         item = items[position]

@@ -1,9 +1,9 @@
-"""The order in which the strategy `auto` evicts old steps. A step is a model's action with its
-output.
+"""Decides the order in which the strategy `auto` evicts an agent's old tool calls and outputs.
 
-A step is evicted whole rather than truncated, because a file edit needs exact lines, which a
-truncated file may lack. Steps that read or write a file are kept longer than searches and commands,
-because nearly all text that edits quote comes from them (docs/design/windows.md).
+One action of the model with its output is called a *step*. A step is evicted whole rather than
+truncated, because the model needs a file's exact lines to edit it. Steps that read or write a file
+are kept longer than searches and commands, because they supply nearly all the text that later file
+edits need (docs/design/windows.md).
 """
 
 import re
@@ -14,11 +14,11 @@ from context_windows.window.items import Item
 from context_windows.window.units import Analysis, Unit
 
 Group = list[Unit]
-"""Units (messages with their tool results) that are evicted together."""
+"""A batch of messages that are evicted together, such as a tool call and its output."""
 
 NEWEST_SHARE = 0.07
-"""The newest steps are evicted last even if they involve no file, up to this share of all evictable
-tokens."""
+"""The fraction of the evictable tokens whose tool calls count as recent. Recent calls are evicted
+last. Among older calls, those that read or write no file are evicted first."""
 
 _WITH_FILE = re.compile(
     rb'"(?:file_?[pP]ath|path|file)":"[^"]{0,300}\.\w{1,10}"|\b(?:sed -n|cat|nl) |Begin Patch'
@@ -29,10 +29,10 @@ SEARCHED_BYTES_MAX = 16_384
 
 
 def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Group]) -> list[Group]:
-    """Return the evictable units in groups, in the order in which the strategy `auto` evicts them.
+    """Return the evictable messages in batches, in the order in which the strategy `auto` evicts
+    them. A user's request is evicted together with the model's last response to it.
 
-    A user's request is evicted together with the model's last response to it. `by_turn` is the
-    order of the other strategies, from which the summaries are taken.
+    `by_turn` is the default eviction order. It supplies the summaries, which belong to no turn.
     """
     *earlier, last = map(_groups_of, find_turns(items, analysis))
     groups = [group for turn in earlier for group in turn]
@@ -44,8 +44,8 @@ def step_order(items: Sequence[Item], analysis: Analysis, by_turn: Iterable[Grou
 
 
 def is_step(items: Sequence[Item], group: Group) -> bool:
-    """Whether the group ends with a tool call, a tool result or a command's output. Such a group is
-    of little use when it is truncated."""
+    """Whether this batch of messages is an action of the agent, which ends with a tool call, a tool
+    result or a command's output. Such a batch is evicted whole rather than truncated."""
     last = items[group[-1].positions[-1]]
     return last.has_links() or (len(group) > 1 and last.role == "user")
 
@@ -59,8 +59,8 @@ def _groups_of(turn: Turn) -> list[Group]:
 
 
 def _files_last(items: Sequence[Item], groups: list[Group]) -> list[Group]:
-    """Reorder the groups so that old steps that involve no file are evicted first. The order is
-    unchanged if no old step involves a file."""
+    """Reorder the batches of messages so that old tool calls which read or write no file are
+    evicted first. The order is unchanged if no old call involves a file."""
     sizes = [sum([unit.tokens for unit in group]) for group in groups]
     count, free_tokens = len(groups), int(NEWEST_SHARE * sum(sizes))
     while count and (free_tokens := free_tokens - sizes[count - 1]) >= 0:

@@ -35,10 +35,10 @@ from context_windows.errors import InvalidPolicyError
 LIMIT_MAX = 1_000_000
 
 REVISION = 2
-"""The version of the compaction rules. Increase it with any change that alters a window.
+"""The version number of the compaction rules. Increase it with any code change that alters the
+contents of a window.
 
-Replicas must build the same windows from the same log. So each command names the revision of the
-node that proposed it, and nodes with different revisions do not form a cluster.
+All replicas must build identical windows, so nodes with different numbers refuse to form a cluster.
 `tests/contexts/test_revision.py` fails if a window changes and this number does not.
 """
 
@@ -151,7 +151,7 @@ _INSTEAD = {
     "plugin": "serve your function over HTTP, and use 'webhook'",
     "worker": "use 'manual', and let your worker compact the windows that have needs_compaction",
 }
-"""Advice for the error message, by the names that users may mistake for a strategy."""
+"""Maps names that users may mistake for a strategy to the advice that the error message gives."""
 
 
 def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") -> Strategy:
@@ -178,8 +178,9 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
 
 
 def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:
-    """Return the strategy with the options that all strategies share. The options' edits run before
-    the strategy's own edits."""
+    """Return the strategy with the options that all strategies accept, such as `keep_first` and
+    `clear_media`, applied from `config`."""
+    # The options' edits run before the strategy's own edits.
     check_range(config.keep_first, 0, KEEP_FIRST_MAX, f"{field}.keep_first")
     edits: list[Edit] = []
     kept_tools = strategy.kept_tools
@@ -236,4 +237,4 @@ def _valid_values(kind: type, where: str) -> str:
 
 
 DEFAULT_STRATEGY = parse_strategy(DEFAULT_NAME, {})
-"""The strategy for windows without a policy: `auto` with its default settings."""
+"""The compaction strategy that applies if none is configured: `auto` with its default settings."""

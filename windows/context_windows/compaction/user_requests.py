@@ -52,14 +52,15 @@ _REMINDER, _REMINDER_END = "<system-reminder>", "</system-reminder>"
 _RESULT_HEADER = re.compile(r"\[[^\]\n]{1,200}+\] Result:\s*+")
 """Matches the header that Cline sends as a separate text part before a tool's output."""
 _REFUSAL, _REASON = "The user doesn't want to proceed", "the user said:\n"
-"""The beginning of Claude Code's result for a tool call that the user rejected, and the words that
-introduce the user's reason."""
+"""Strings for parsing Claude Code's result for a tool call that the user rejected. The result
+starts with `_REFUSAL`, and the user's reason follows `_REASON`."""
 _DENIAL = "The user denied this operation"
 """The beginning of Cline's and Roo Code's result for a tool call that the user rejected."""
 
 OPENING_MAX, OPENING_QUESTIONS_MAX = 16, 6
-"""Limits for `find_opening`: the number of first messages that are examined, and the maximum number
-of consecutive user messages that count as an app's standing context."""
+"""Limits for detecting background material, such as project rules, that an app sends at the start
+of a conversation. The first `OPENING_MAX` messages are examined. A run of up to
+`OPENING_QUESTIONS_MAX` consecutive user messages there counts as such material."""
 ACKNOWLEDGMENT_CHARS_MAX, CONTEXT_CHARS_MIN = 120, 200
 _ACKNOWLEDGMENT = re.compile(r"(?:ok|understood)[^?]*+", re.ASCII | re.IGNORECASE)
 
@@ -86,8 +87,8 @@ class Typed(NamedTuple):
     text: str
     is_certain: bool
     """Whether the text is certainly the user's. False if a file or a web page in a tool's output
-    could look the same. Uncertain text is never quoted, because a quote carries the user's
-    authority."""
+    could have imitated it. Such text is never repeated to the model as the user's words, because
+    that would allow prompt injection."""
 
 
 def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
@@ -109,7 +110,8 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
 
 
 def find_opening(items: Sequence[Item]) -> list[MessageItem]:
-    """Return the first messages if an app has put standing context there, or else an empty list.
+    """Return the conversation's first messages if an app uses them for background material, such as
+    project rules or file contents. Otherwise return an empty list.
 
     Codex sends its rules as user messages before the task. aider sends files as a long user
     message, followed by a short fixed answer.

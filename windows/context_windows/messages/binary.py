@@ -91,7 +91,8 @@ def _without_binary(found: Separated, value: Any, in_output: bool) -> Any:
 
 
 def _take(found: Separated, value: Any, in_output: bool, owner: Any = None, name: str = "") -> bool:
-    """Record `value` in `found` and return True if it is binary data.
+    """Record `value` in `found` and return True if it is binary data: media, encrypted reasoning or
+    a signature.
 
     If the value is a field of an object, `name` is the field's name and `owner` is the object's
     `type`.

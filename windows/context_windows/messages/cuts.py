@@ -35,12 +35,13 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import as_text
 
 WHOLE_TOKENS_MAX = 128
-"""Parts with at most this many tokens are never truncated, because the marker would use up much of
-the saving."""
+"""Message parts with at most this many tokens are never truncated, because the notice that replaces
+the removed text would use up much of the saving."""
 
 KEPT_PERCENT = 60
-"""The percentage of characters that each truncation step keeps. It is above 50 so that a part
-truncated to fit a target size normally fills more than half of that size."""
+"""A long message part is truncated in steps, and each step keeps this percentage of the previous
+step's characters. It is above 50 so that the longest form which fits a space normally fills more
+than half of it."""
 
 LIGHT_PERCENTS = (97, 90, 75)
 """The percentages of characters kept by the gentle truncation steps that are tried first on a
@@ -81,9 +82,9 @@ _BOUND_FIELDS = frozenset(
         *("citations", "annotations", "logprobs"),
     ]
 )
-"""Fields that are valid only for the complete content, and are removed on truncation. A provider
-would reject the signature of a truncated part, and would use its own stored copy of an item that
-has an id."""
+"""The fields that are removed when a message part is truncated, because they are valid only for its
+complete content. A provider would reject the signature, and would use an id to look up its own
+untruncated copy."""
 
 _DATA_URL = re.compile(r"data:[^,\s]{0,200};base64,")
 _ENCODED = re.compile(r"[\w+/=-]{60}[\w+/=\r\n-]{0,200}$|(?:https?|gs|s3)://\S*$", re.ASCII)
@@ -104,8 +105,8 @@ def all_cuts(part: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
 
 
 def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
-    """Yield only the text of each truncated form in `all_cuts`. Yields nothing unless the part's
-    content is a single string."""
+    """Yield the text of each truncated form of a part, from the longest to the shortest. Yields
+    nothing unless the part's content is a single string."""
     content = _content(part)
     if [type(value) for value in content.values()] != [str]:
         return
@@ -116,8 +117,8 @@ def cut_texts(part: Mapping[str, Any]) -> Iterator[str]:
 
 
 def light_cuts(part: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return the removed text and the marker that replaces it, for each gentle truncation step in
-    `LIGHT_PERCENTS`. The list is empty unless the part is long text."""
+    """Return (removed text, omission notice) for each of the mild truncations of a long text part,
+    which keep 75 to 97 percent of it. The list is empty for short text and other parts."""
     text = part["text"] if part_kind(part) == TEXT else ""
     if len(text) < LIGHT_CHARS_MIN or SIGN in text:
         return []
@@ -127,12 +128,13 @@ def light_cuts(part: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 
 def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> Mapping[str, Any]:
-    """Truncate a part of the message with the sequence number `seq`.
+    """Return a message part with its middle replaced by an omission notice. The notice names the
+    message by its sequence number, `seq`.
 
-    `depth` selects the truncation step, starting at 1 for the mildest. `depths` is the number of
-    steps that were counted for the part, which shows whether the steps of `light_cuts` precede
-    those of `all_cuts`.
+    `depth` is the truncation level, starting at 1 for the mildest. `depths` is the total number of
+    levels that were counted for this part when it was appended.
     """
+    # If more levels were counted than `all_cuts` yields, the levels of `light_cuts` come first.
     content = _content(part)
     kept = _kept_chars(content)
     if depths > len(kept):
@@ -141,8 +143,8 @@ def cut_part(part: Mapping[str, Any], depth: int, seq: int, depths: int = 0) -> 
 
 
 def cut_bounds(part: Mapping[str, Any], frame_tokens: int, tokens: int) -> tuple[int, ...]:
-    """Return an upper bound for the tokens of each truncated form in `all_cuts`, without a
-    tokenizer.
+    """Return an upper bound for the tokens of each truncated form of a part, longest first, without
+    running a tokenizer.
 
     `tokens` is the cost of the complete part, and `frame_tokens` is an upper bound for its cost
     without the content that can be truncated.
@@ -159,12 +161,11 @@ def part_frame(part: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def cut_source(source: Mapping[str, Any]) -> dict[str, Any]:
-    """Adapt a message's `source`, the record of how its SDK wrote it, after its parts were
-    truncated.
+    """Return a message's `source`, the record of how its SDK wrote it, without the fields that
+    become invalid when the message is truncated.
 
-    Short fields, such as a speaker's name, and the original spelling of tool arguments are kept.
-    Long fields are removed because they may repeat the full text, and so are signatures and item
-    ids.
+    Signatures and provider ids are removed, and so are long fields, which may repeat the full text.
+    Short fields and the original text of tool arguments are kept.
     """
     cut = dict(source)
     fields = source.get("members", {})
@@ -257,7 +258,8 @@ def _shares(sizes: Sequence[int], chars: int) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class _Cutter:
-    """Truncates JSON values, with markers that name the message by its sequence number `seq`."""
+    """Truncates JSON values. Removed content is replaced by an omission notice that names the
+    message by its sequence number, `seq`."""
 
     seq: int
     has_media: bool
@@ -280,7 +282,8 @@ class _Cutter:
         return self._cut_fields(value, chars, nesting)
 
     def _drop_middle_fields(self, value: dict[str, Any], chars: int, nesting: int) -> Any:
-        """Truncate a large object like a list of its fields. The marker gets the key "..."."""
+        """Truncate an object with many fields by dropping the middle fields. An omission notice
+        with the key "..." takes their place."""
         fields = self._cut_list([{name: value[name]} for name in value], chars, nesting)
         objects = [each if type(each) is dict else {"...": each} for each in fields]
         return {name: each[name] for each in objects for name in each}
@@ -337,8 +340,10 @@ class _Cutter:
 
 
 def _without_other_files(text: str) -> str:
-    """Replace the stubs of stored files other than images with a note. After truncation they might
-    not be recognised as files, and their content would be sent as text."""
+    """Replace the placeholders for stored files in `text` with a short omission notice, except for
+    images."""
+    # After truncation they might not be recognised as files, and their content would be sent as
+    # text.
     pieces, end = [], 0
     for start, stop in image_spans(text):
         pieces += [with_notes(text[end:start], _FILE_NOTE), text[start:stop]]
@@ -371,8 +376,8 @@ def _is_labelled(value: Mapping[str, Any]) -> bool:
 
 
 def _is_block(value: Any) -> bool:
-    """Whether a value is a content block. In a list of blocks, a marker must be a block too, not a
-    bare string."""
+    """Whether a value is a content block: an object with a `type` that contains text or a file,
+    such as `{"type": "text", "text": "Hi"}`."""
     if type(value) is not dict or type(value.get("type")) is not str:
         return False
     return type(value.get("text")) is str or _is_labelled(value)

@@ -12,8 +12,11 @@ from context_windows.messages.shapes import compact, decoded_object, object_or_e
 
 PREFIX = "chat-completions:"
 PROVIDER = "chat-completions"
-"""The `Signature.provider` that marks an envelope. The signature's `value` is then the envelope's
-body, and its `id` is the name of the model that wrote it."""
+"""The pseudo provider name for a reasoning signature that our gateway created, to carry extra
+fields of a Chat Completions response through the Responses API.
+
+In such a `Signature`, `value` is the JSON of those fields, and `id` is the model's name.
+"""
 
 
 class Envelope(NamedTuple):
@@ -32,7 +35,8 @@ class Envelope(NamedTuple):
 
 
 def has_envelope(item: dict[str, Any]) -> bool:
-    """Whether a reasoning item carries a packed `Envelope` as its `encrypted_content`."""
+    """Whether the `encrypted_content` of a Responses API reasoning item was written by our gateway,
+    which uses that field to carry extra fields of a Chat Completions response."""
     return str(item.get("encrypted_content", "")).startswith(PREFIX)
 
 
@@ -42,8 +46,8 @@ def model_and_body(packed: str) -> tuple[str, str]:
 
 
 def unpacked(bodies: list[str]) -> Envelope:
-    """Decode and merge the envelope bodies of one response. Later bodies override earlier ones, and
-    damaged bodies are ignored."""
+    """Decode and merge the JSON strings in which the gateway saved the extra fields of one Chat
+    Completions response. Later strings override earlier ones, and invalid JSON is ignored."""
     merged = Envelope({}, {})
     for body in bodies:
         found = decoded_object(body) or {}

@@ -88,10 +88,11 @@ def stub_in(value: str) -> Stub | None:
 
 
 def typed_files(json: bytes, key: str) -> list[tuple[Stub, str]]:
-    """Return the stub and the media type of each distinct file in a stored message.
+    """Return each distinct file in a stored message's JSON, as its parsed placeholder and its media
+    type.
 
-    `key` is the message's `file_key`. The type that the message declares is used unless the file's
-    content shows a different one.
+    `key` is the message's `file_key`, the secret that marks its genuine placeholders. The declared
+    media type is used unless the file's content shows a different one.
     """
     stated_types = {
         stub.digest: stated_mime(holder)

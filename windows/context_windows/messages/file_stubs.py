@@ -20,13 +20,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 STUB_CHARS: Final = 1024
-"""The length of a stub, the stand-in for a stored file. It exceeds `IN_TEXT_CHARS_MIN`, so that a
-stub inside longer text is still recognised as media."""
+"""The length in characters of a stub, the placeholder that replaces a file's base64 in a stored
+message. It must exceed `IN_TEXT_CHARS_MIN`, below which base64 inside text is not recognised as a
+file."""
 
 KEY_CHARS: Final = 20
 SIGN: Final = "StoredFile01"
-"""The fixed string that identifies a file stub. It comes after the file's first bytes and before
-the key."""
+"""The fixed string inside every file stub (the placeholder that replaces a file's base64 in a
+stored message). Searching for it finds the stubs."""
 
 
 _FIELDS = Struct(">32sI??B??5Id")
@@ -64,8 +65,8 @@ class Measures(NamedTuple):
     height: int = 0
     pages: int = 0
     streams: int = 0
-    """The number of streams in a PDF whose page count is unknown, at least 1. Both `streams` and
-    `pages` are 0 for a PDF that a provider could not open."""
+    """The number of stream objects in a PDF, at least 1, recorded only if its page count could not
+    be read. Both `streams` and `pages` are 0 for a PDF that a provider could not open."""
     text_tokens: int = 0
     """The estimated number of tokens if the file is UTF-8 text, otherwise 0."""
     duration_s: float = 0.0
@@ -93,14 +94,15 @@ class Stub(NamedTuple):
         return -(-self.size_bytes // 3) * 4
 
     def spelled(self, spelling: Spelling) -> str:
-        """The text of a stub for the same file in another encoding. `spelling` must use the
-        standard base64 alphabet."""
+        """Return the placeholder string for the same file, marked so that the file is sent in the
+        encoding `spelling`. That encoding must not be URL-safe base64."""
         beginning = self.beginning.encode().translate(TO_STANDARD).decode()
         return self._replace(beginning=beginning, spelling=spelling).text
 
 
 def parse_stub(text: str) -> Stub | None:
-    """Parse `text` as a file stub, without checking its key. Returns None if it is not a stub."""
+    """Parse `text` as a stub, the placeholder that replaces a file's base64 in a stored message.
+    Returns None if it is not one. This does not check that the stub is genuine."""
     if not text.startswith(SIGN, BEGINNING_CHARS) or text[STUB_CHARS:].strip():
         return None
     match = _STUB.match(text[:STUB_CHARS].encode(errors="replace"))
@@ -108,15 +110,19 @@ def parse_stub(text: str) -> Stub | None:
 
 
 def base64_chars(data: str) -> int:
-    """The length of base64 `data`. For a file stub, this is the length of the real file's
-    base64."""
+    """Return the length of base64 `data`. If `data` is the placeholder for a stored file, return
+    the length of the real file's base64."""
     stub = parse_stub(data)
     return len(data) if stub is None else stub.base64_chars
 
 
 def find_stubs(json: bytes, keys: Container[str] | None = None) -> Iterator[tuple[int, Stub]]:
-    """Yield the byte offset and the parsed form of each file stub in `json`. If `keys` is given,
-    stubs with other keys are skipped."""
+    """Yield the byte offset and the parsed form of each stub (placeholder for a stored file) in
+    `json`.
+
+    Each genuine stub contains its message's secret `file_key`. If `keys` is given, stubs with any
+    other key are skipped.
+    """
     end, sign = 0, json.find(_SIGN, BEGINNING_CHARS)
     while sign >= 0:
         match = _STUB.match(json, sign - BEGINNING_CHARS) if sign - BEGINNING_CHARS >= end else None
@@ -127,7 +133,8 @@ def find_stubs(json: bytes, keys: Container[str] | None = None) -> Iterator[tupl
 
 
 def inline_bytes(json: bytes, keys: Container[str]) -> int:
-    """The total base64 size of the files whose stubs in `json` have one of these keys."""
+    """Return the total base64 size of the stored files that the messages in `json` refer to. `keys`
+    are those messages' `file_key` values, which tell genuine references from forged ones."""
     return sum([stub.base64_chars for _, stub in find_stubs(json, keys)])
 
 
@@ -138,11 +145,8 @@ def data_url_header(json: bytes, start: int) -> re.Match[bytes] | None:
 
 
 def by_digests(json: bytes) -> bytes:
-    """Replace each file stub in `json` with the hash of its file.
-
-    Checksums use this form, because the same file may be sent again with another key, or as a
-    reference.
-    """
+    """Replace each placeholder for a stored file in `json` with the hash of the file's content. A
+    checksum of the result is then the same however the file was sent."""
     if _SIGN not in json:
         return json
     pieces, end = [], 0
@@ -154,7 +158,7 @@ def by_digests(json: bytes) -> bytes:
 
 
 def with_notes(text: str, note: str = "[file]") -> str:
-    """Replace each file stub in `text` with `note`."""
+    """Replace each placeholder for a stored file in `text` with the string `note`."""
     if SIGN not in text:
         return text
     for _, stub in find_stubs(text.encode()):
@@ -188,7 +192,8 @@ def may_have_files(json: bytes) -> bool:
 
 
 def file_keys(bodies: Iterable[bytes]) -> set[str]:
-    """The `file_key` of each of these stored messages that has one."""
+    """Return the `file_key` values of these stored messages. A message with files has such a key, a
+    secret that marks the placeholders for its files as genuine."""
     return {key for body in bodies if _KEY_NAME in body and (key := _keyed(body).file_key)}
 
 

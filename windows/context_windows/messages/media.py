@@ -45,7 +45,8 @@ class Media(NamedTuple):
     mime: str
     """The IANA media type; "" if unknown."""
     data: str = ""
-    """The content as base64, or the stub that stands in for a stored file (see `file_stubs`)."""
+    """The content as base64. For a file that is stored separately, this is a short base64
+    placeholder, which is replaced by the content when the message is sent."""
     url: str = ""
     file_id: str = ""
     """The id of an uploaded file. It is valid only at the provider that received the upload."""
@@ -300,8 +301,11 @@ def relabelled(part: Part, media: Media) -> Part:
 
 
 def decoded_text(data: str) -> str:
-    """Decode base64 as UTF-8 text; "" if it is not text. For the stub of a stored text file,
-    returns a stub that is later replaced by the plain text."""
+    """Decode base64 as UTF-8 text; "" if it is not text.
+
+    If `data` is the placeholder for a stored text file, the result is a placeholder too. It is
+    replaced by the file's text when the message is sent.
+    """
     if stub := parse_stub(data):
         return stub.spelled(Spelling(is_text=True)) if stub.measures.text_tokens else ""
     try:

@@ -168,12 +168,11 @@ def _is_complete(file: re.Match[str]) -> bool:
 
 
 def _content_blocks(result: Piece) -> list[Part]:
-    """The content blocks that make up a tool result. Empty if the output is ordinary data.
-
-    A tool's own JSON can look like a block, as `{"type": "ticket", "text": "…", "id": 4711}` does,
-    and reading it as one would lose its other fields. If the format declares what the output is,
-    that decides. Otherwise a list is treated as blocks only if no field would be lost.
-    """
+    """Return the text and media blocks that make up a tool result, or an empty list if the output
+    is ordinary JSON data."""
+    # A tool's own JSON can look like a block, as `{"type": "ticket", "text": "…", "id": 4711}`
+    # does, and reading it as one would lose its other fields. If the format declares what the
+    # output is, that decides. Otherwise a list is treated as blocks only if no field would be lost.
     value, output = result.value, result.part.get("output")
     declared = output.get("type") if isinstance(output, dict) and output is not value else None
     if declared in ("json", "error-json"):
@@ -348,7 +347,8 @@ def without_media(part: Mapping[str, Any], seq: int = COSTLY_SEQ) -> Mapping[str
 
 
 def _sendable_output(part: Mapping[str, Any], kind: int, output: Any, seq: int) -> Any:
-    """Convert an output whose media were replaced by notes to a shape that its SDK accepts."""
+    """Convert a tool's output, whose media were just replaced by short texts, to a shape that its
+    SDK accepts."""
     if kind == CALL_AND_RESULT or "item" in part:
         # The app's `toModelOutput`, or OpenAI, would mistake a note for the file.
         return PLACEHOLDER_TEXT.format(seq)

@@ -34,9 +34,12 @@ encode_json = msgspec.json.Encoder().encode
 stored."""
 
 TEXT, REASONING, CALL, RESULT, CALL_AND_RESULT, OTHER = range(6)
-"""The kinds of message part. `CALL` and `RESULT` are a tool call and a tool result.
-`CALL_AND_RESULT` is an AI SDK UI part such as `tool-search {toolCallId, state}`, which contains the
-call and, once the tool has finished, its result. `OTHER` is any part that we do not interpret."""
+"""The kinds of message part, numbered from 0.
+
+`CALL` is a tool call, and `RESULT` a tool result. `CALL_AND_RESULT` is the AI SDK's UI part that
+holds both a call and, once the tool has finished, its result. `OTHER` is any part that we do not
+interpret.
+"""
 PROVIDER_SUMMARY, MEDIA, HOSTED, UNSEEN = range(6, 10)
 """Further kinds of message part. `PROVIDER_SUMMARY` is a summary of all earlier messages, made by
 the provider's own compaction. `HOSTED` is a call or result of a tool that the provider ran, in the
@@ -48,9 +51,8 @@ APPROVAL_REQUEST, APPROVAL_RESPONSE = "tool-approval-request", "tool-approval-re
 a tool call, and the person's response as its result."""
 
 PROGRAM, PROGRAM_OUTPUT = "program", "program_output"
-"""The Responses API's item types for code that the model wrote and OpenAI runs, and for that code's
-output. They are stored as a tool call and a tool result. Any calls that the code makes to the
-application's tools come between the two."""
+"""Two item types of OpenAI's Responses API. `PROGRAM` is code that the model wrote for OpenAI to
+run, and `PROGRAM_OUTPUT` is that code's output. We store them as a tool call and its result."""
 
 CLAUDE_TOOL_CHANGES = ("tool_addition", "tool_removal")
 TOOL_CHANGES = frozenset({*CLAUDE_TOOL_CHANGES, "additional_tools"})
@@ -84,8 +86,8 @@ PART_TYPES = {
     **dict.fromkeys(MEDIA_TYPES, PartType(MEDIA)),
     STEP_START: PartType(UNSEEN),
 }
-"""The description of each part `type` with a fixed name. `_type_of` recognises the remaining types
-by their prefix or suffix."""
+"""Maps the `type` of a message part to its kind, and to the fields that hold a tool call's id and
+name. Types with variable names, such as `tool-search`, are not listed."""
 
 _UI_TOOL = PartType(CALL_AND_RESULT, ("toolCallId",))
 
@@ -115,8 +117,9 @@ number, so that a model with a history tool can look up the original."""
 _PLACEHOLDER = re.compile(r"\[old tool result of message seq \d+ cleared\]")
 
 COSTLY_SEQ = 7_390_581_746
-"""The sequence number used in markers and placeholders while they are counted, before the real
-number is known. No real sequence number takes more tokens."""
+"""A worst-case sequence number for counting tokens. Notices such as "[old tool result of message
+seq 7 cleared]" are counted before the message has its number, and no real number takes more tokens
+than this one."""
 
 
 class Compressed(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -141,12 +144,11 @@ class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     name: str = ""
     """The name of the called tool; empty for tool results and other parts."""
     ended: bool = False
-    """Whether the part contains the final result of a tool call, rather than none or a `running`
-    one."""
+    """Whether the part contains the final result of a tool call. False if the result is missing or
+    has the status `running`."""
     fixed: bool = False
-    """Whether this tool result must never be cleared. That applies to errors, to responses to
-    approval requests, and to tools that the provider ran, since it accepts only its original
-    result."""
+    """Whether compaction must never replace this tool result with a placeholder. True for errors,
+    for a person's approval or denial of a call, and for tools that the provider ran itself."""
     output_tokens: int = 0
     """For a part that holds both a tool call and its result: how many of `tokens` are the
     output."""
@@ -196,7 +198,8 @@ class Piece(msgspec.Struct, gc=False):
     """
 
     kind: int
-    """The kind of content to write, which is normally the kind of the part.
+    """The kind of content, such as `TEXT`, `CALL` or `RESULT`. It is normally the kind of the
+    message part that the piece was read from.
 
     The exceptions: a combined call and result becomes a `CALL` and a `RESULT`; an audio transcript
     and a provider's summary in a text part are `TEXT`; and anything that only one provider or SDK
@@ -220,15 +223,16 @@ class Piece(msgspec.Struct, gc=False):
     results: tuple["Piece", ...] = ()
     """The results of this tool call. They are filled in when messages are grouped into turns."""
     after_step: bool = False
-    """Whether an AI SDK `step-start` part precedes this piece."""
+    """Whether this content begins a new response of the model within one AI SDK message, as marked
+    by a preceding `step-start` part."""
     is_refused: bool = False
-    """Whether the target model would reject this piece as it is, because its signature is not valid
-    there or another provider ran the tool."""
+    """Whether the model that will receive the request would reject this content unchanged, such as
+    reasoning that another provider signed, or a tool call that another provider ran."""
     approvals: tuple[Part, ...] = ()
     """For a tool call: the AI SDK's request for a person's approval, and the response to it."""
     original: dict[str, Any] | None = None
-    """The message exactly as the client sent it, if it was sent in the format that is now being
-    written; otherwise None. See `formats.turns`."""
+    """The whole message exactly as the client sent it, so that it can be written back unchanged.
+    None unless the client used the same format as the request that is being written."""
     by_other_model: bool = False
     """Whether the message's metadata says that it was written by a model other than the one that
     will receive the request."""
@@ -353,7 +357,8 @@ def is_refused(part: Mapping[str, Any]) -> bool:
 
 
 def envelope_of(piece: Piece) -> str:
-    """The body of the envelope (see `envelopes`) in a piece of reasoning; "" if there is none."""
+    """Return the JSON of the extra Chat Completions fields that our gateway saved in this reasoning
+    item's `encrypted_content`, or "" if there are none."""
     signature = piece.signature
     return signature.value if signature and signature.provider == envelopes.PROVIDER else ""
 
@@ -504,13 +509,14 @@ def read_part(part: Part, message: Message, position: int) -> list[Piece]:
 
 
 def text_piece(text: str, message: Message, position: int) -> Piece:
-    """Create a piece of new text, attributed to the part at `position` in `message`."""
+    """Wrap generated text as content for a request, as if it came from the part at `position` in
+    `message`."""
     return Piece(TEXT, {"type": "text", "text": text}, message, position, text)
 
 
 def _tool_pieces(part: Part, spec: PartType, message: Message, position: int) -> list[Piece]:
-    """The pieces for the tool call and the finished tool result in a part, whichever it
-    contains."""
+    """Convert a tool part to format-neutral content: one `Piece` for its call and one for its
+    finished result, as far as the part contains them."""
     kind, call_id = spec.kind, string_or_empty(part.get(_id_field(part, spec)))
     pieces = []
     if kind != RESULT:
@@ -538,8 +544,8 @@ def _is_needed_by_provider(piece: Piece) -> bool:
 
 
 def _stored_reasoning_id(part: Part) -> Signature | None:
-    """The id of reasoning that is stored at OpenAI, as a signature without a value. By default
-    OpenAI stores reasoning, and the AI SDK keeps only this id."""
+    """Return a `Signature` that holds only the id under which OpenAI has stored this reasoning, or
+    None if the AI SDK part has no such id."""
     by_provider = provider_options(part)
     found = object_or_empty(by_provider.get("openai") or by_provider.get("azure"))
     item_id = string_or_empty(found.get("itemId"))

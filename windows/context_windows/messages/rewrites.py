@@ -17,7 +17,8 @@ class Rewrite(NamedTuple):
     """A change to a window other than an append, such as the eviction of old messages."""
 
     first_seq: int
-    """The sequence number of the first message after the changed position."""
+    """The sequence number of the first message that follows the point at which the window was
+    changed."""
     last_seq: int
     """The sequence number of the newest finished message at the time of the change."""
     version: int = 0
@@ -34,10 +35,11 @@ def with_rewrite(rewrites: Sequence[Rewrite], new: Rewrite) -> tuple[Rewrite, ..
 
 
 def is_overtaken(rewrites: Sequence[Rewrite], seq: int | None, window_version: int | None) -> bool:
-    """Whether the window has changed before message `seq` since the model wrote that message.
+    """Whether anything before the message with sequence number `seq` has changed since the model
+    wrote that message. Claude then rejects the message's thinking blocks.
 
-    `window_version` is the version of the window that the model read, if known. `seq` is None for a
-    summary, which every change affects.
+    `rewrites` are the window's past changes. `window_version` is the version of the window that the
+    model read, if known. `seq` is None for a summary, which every change affects.
     """
     return any(
         seq is None

@@ -11,10 +11,11 @@ Part = dict[str, Any]
 a string `type`; docs/api/messages.md lists the types."""
 
 Message = Mapping[str, Any]
-"""A stored message, as it appears in a window or in a page of the history.
+"""A stored message as a JSON object, as it appears in a window or in the history.
 
-It has `seq` (its sequence number; null for summaries and markers), `role`, `parts` and `metadata`,
-and may have `id`, `source` and `covers`.
+It has `role`, `parts`, `metadata` and `seq`, its sequence number, which is null for generated
+messages such as summaries. It may have `id`, `source` (how an SDK originally wrote it) and `covers`
+(the messages that a summary replaces).
 """
 
 ParsedMessage = tuple[str, list[Part]]
@@ -42,9 +43,9 @@ def as_text(value: Any) -> str:
 
 
 def decoded_object(text: str) -> dict[str, Any] | None:
-    """Parse a string as a JSON object. Returns None if it is not one, or if it breaks the limits of
-    `is_plain_json`. JSON inside a string escapes the validation of the request body, so it is
-    checked here."""
+    """Parse a string as a JSON object. Returns None if it is not one, is nested too deeply, or
+    contains an integer that does not fit in 64 bits."""
+    # JSON inside a string escapes the validation of the request body, so it is checked here.
     try:
         value = _decode_object(text)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -101,7 +102,8 @@ def provider_options(part: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def source_format(message: Message) -> str:
-    """The name of the format in which the client sent a message; "" if it has no `source`."""
+    """Return the name of the SDK format in which the client sent a message, such as `openai`, or ""
+    if none was recorded."""
     return str((message.get("source") or {}).get("format", ""))
 
 

@@ -50,13 +50,14 @@ from context_windows.window.preambles import Preamble, Sizes
 NO_COSTS: Mapping[str, int] = MappingProxyType({})
 
 SPLIT_WORDS_TOKENS = 12
-"""A safety margin for truncated text. Truncation may split a word at each end of the removed
-section, and the fragments can take more tokens than the whole word."""
+"""The tokens added as a safety margin to the estimated size of truncated text. Truncation may split
+a word at each end of the removed section, and the fragments can take more tokens than the whole
+word."""
 
 
 def defers(tools: bytes) -> bool:
-    """Whether these tool definitions (as JSON) may include tools with `defer_loading`, whose tokens
-    are charged to the message that loads them."""
+    """Whether these tool definitions (as JSON) may include tools marked `defer_loading`, which the
+    provider loads only on demand. A quick check; false positives are possible."""
     return b'"defer_loading"' in tools
 
 
@@ -90,9 +91,10 @@ def prepare_all(
 ) -> tuple[PreparedMessage, ...]:
     """Count the tokens of each message for `model`, and return the messages ready to be appended.
 
-    `has_key` says whether the request has an idempotency key, in which case every message needs a
-    digest. `strategy` decides whether tool results are compressed, and whether identifiers and
-    sentences are counted too. `deferred` is the result of `deferred_costs`.
+    Set `has_key` if the request has an idempotency key, so that each message is hashed to recognise
+    retries. `strategy` decides whether tool results are compressed, and which extra counts
+    compaction will need. `deferred` maps the name of each tool that is loaded on demand to its
+    tokens.
     """
     return tuple(
         [_prepare(message, tokenizer, has_key, model, strategy, deferred) for message in messages]
@@ -147,7 +149,8 @@ def _prepare(
 
 
 def _with_usage_model(message: NewMessage, usage: TokenUsage, model: Model) -> NewMessage:
-    """The message with its `usage` attributed to `model`."""
+    """Return a copy of the message whose token usage names `model` as the model that reported
+    it."""
     name = model if isinstance(model, str) else model.name
     named = msgspec.structs.replace(usage, model=name or UNKNOWN_MODEL)
     return msgspec.structs.replace(message, usage=named)
@@ -156,8 +159,12 @@ def _with_usage_model(message: NewMessage, usage: TokenUsage, model: Model) -> N
 def _window_parts(
     message: NewMessage, tokenizer: str, model: Model, strategy: Strategy
 ) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None], dict[int, int]]:
-    """Return the message's parts as a window shows them, the `PartInfo.compressed` of each (empty
-    without compression), and the result of `count_outputs`."""
+    """Convert a message's parts to the form in which the model receives them, compressing tool
+    results if the strategy asks for that.
+
+    Returns the parts, each part's compressed output (empty without compression), and the tokens of
+    the tool outputs by part index.
+    """
     parts = message.parts
     compressed_outputs: Sequence[Compressed | None] = ()
     # A caller's own count describes the uncompressed message, and an open message may still change.
@@ -212,10 +219,11 @@ def count_bare(
     fixed_tokens: Mapping[int, int],
     model: Model,
 ) -> tuple[int, ...]:
-    """Count each part with its media or `<think>` reasoning removed, for `PartInfo.bare_tokens`.
+    """Return the tokens that each part would cost with its media or `<think>` reasoning removed.
+    The count is 0 for a part with nothing to remove, and the tuple is empty if that is true of all
+    parts.
 
-    The tuple is empty if no part has any. `fixed_tokens` gives, by part index, the extra tokens
-    that remain when a part is shortened.
+    `fixed_tokens` gives, by part index, extra tokens to add to the count.
     """
     costs = [0] * len(parts)
     for position, part in enumerate(parts):
@@ -234,12 +242,12 @@ def count_cuts(
     fixed_tokens: Mapping[int, int],
     model: Model,
 ) -> tuple[tuple[int, ...], ...]:
-    """Count every truncated form of each part, for `PartInfo.cut_tokens`.
+    """Return, for each part, the token counts of its truncated forms, longest first. The tuple is
+    empty if all parts are too short to truncate.
 
-    The tuple is empty if all parts are too short to truncate. `counted` are our counts of the
-    complete parts. Where a client's own `costs` differ from them, the results are scaled in
-    proportion. `fixed_tokens` gives, by part index, the extra tokens that truncation does not
-    remove.
+    `counted` are our counts of the complete parts, and `costs` are the counts in effect, which a
+    client may have supplied. The results are scaled to match `costs`. `fixed_tokens` gives, by part
+    index, the extra tokens that truncation does not remove.
     """
     if max(costs, default=0) <= WHOLE_TOKENS_MAX:
         return ()
@@ -256,12 +264,10 @@ def count_cuts(
 def _light_cut_sizes(
     tokenizer: str, part: Mapping[str, Any], part_tokens: int, model: Model
 ) -> list[int]:
-    """Return upper bounds for the tokens of a part after each gentle truncation step
-    (`light_cuts`).
-
-    The removed text is counted and subtracted from `part_tokens`, which takes a seventh of the time
-    of counting the text that is kept.
-    """
+    """Return upper bounds for the tokens of a long text part after each of the mild truncations,
+    which keep 75 to 97 percent of it. `part_tokens` is the count of the complete part."""
+    # Counting the removed text and subtracting it takes a seventh of the time of counting the text
+    # that is kept.
     count = partial(tokens.count_text, tokenizer)
     (markup,) = tokens.count_parts(tokenizer, [{"type": "text", "text": ""}], model)
     upper_bound = part_tokens + markup + SPLIT_WORDS_TOKENS
@@ -269,8 +275,9 @@ def _light_cut_sizes(
 
 
 def _cut_sizes(tokenizer: str, part: Mapping[str, Any], model: Model) -> list[int]:
-    """Count each truncated form in `all_cuts`. Every count includes the per-message markup, because
-    any part may end up as the first of its message."""
+    """Return the token count of each truncated form of a part, longest first."""
+    # Every count includes the per-message markup, because any part may end up as the first of its
+    # message.
     sizes = (sum(tokens.count_parts(tokenizer, [cut], model)) for cut in all_cuts(part))
     texts = cut_texts(part) if tokens.is_plain_text(tokenizer, part, model) else ()
     counts = [*map(partial(tokens.count_text, tokenizer), texts)]

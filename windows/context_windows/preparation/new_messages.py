@@ -59,8 +59,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """Whether the message is never evicted from the window (W3). Messages that must stay with it,
     such as the results of its tool calls, are kept too."""
     source: Mapping[str, Any] | None = None
-    """The details needed to restore the message as the client's SDK wrote it; None if the parts are
-    enough. See `formats.Incoming`."""
+    """The extra details needed to convert the message back to exactly what the client's SDK sent,
+    such as the format's name and unknown fields. None if the parts are enough."""
     window_version: int | None = None
     """The version of the window that the model had read when it wrote this message."""
     open: bool = False
@@ -69,8 +69,9 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     usage: TokenUsage | None = None
     """The token usage that the provider reported for the response containing this message."""
     billed_tokens: int = 0
-    """The input tokens that the provider billed, for calibrating our counts. It is 0 if they may
-    not be the size of one window, for example because `usage` adds up several requests."""
+    """The input tokens that the provider billed for the request that produced this message, used to
+    calibrate our token counts. 0 if unknown or unreliable, for example if the provider reported the
+    sum of several requests."""
     at_ms: int = 0
     """The time at which the client says the message was written, in Unix milliseconds; 0 if not
     given."""
@@ -81,8 +82,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """The original sequence number of the message that this one follows, if it is a copy of one
     read from a store; see `service.appends`."""
     file_key: str = ""
-    """The random key that authenticates the message's file stubs; empty if it has no stored files.
-    See `file_stubs`."""
+    """A random secret that marks the placeholders which replace the message's separately stored
+    files, so that a client cannot forge one. Empty if the message has no such files."""
     hidden: bool = False
     """Whether the message is kept only in the history, and not sent to the model."""
 
@@ -246,7 +247,8 @@ def _check_tombstone(body: MessageBody, field: str) -> None:
 
 
 def _billed_tokens(body: MessageBody, usage: TokenUsage) -> int:
-    """The input tokens of `usage` if they may be the size of one window, otherwise 0."""
+    """Return the input tokens that the provider billed for the request that produced this message.
+    Returns 0 if the message was imported, or if `usage` is the sum of several requests."""
     is_imported = body.inserted_at is not None
     return 0 if is_imported or is_summed(body.usage or {}) else usage.input_tokens
 
@@ -319,7 +321,7 @@ def _has_types(parts: list[dict[str, Any]]) -> bool:
 
 def _is_plain_text(given: dict[str, Any]) -> bool:
     """Whether a message has only a role, text, and optionally an id and metadata. Such a message is
-    the same in every format, so it is stored without a `source`."""
+    the same in every SDK's format, so it needs no conversion."""
     content = given.get("content")
     if not isinstance(content, str) or not _PLAIN.issuperset(given):
         return False
@@ -346,8 +348,9 @@ def _take_options(given: dict[str, Any], field: str) -> _Options:
 
 
 def _with_checked_source(body: MessageBody) -> MessageBody:
-    """Drop the `source` of a message that was read from a store and sent back, unless it still
-    matches the message's parts."""
+    """Return the message without its `source`, the record of how an SDK originally wrote it, if
+    that record no longer matches the parts. This happens when a client edits a stored message and
+    sends it back."""
     message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
     if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
         return body

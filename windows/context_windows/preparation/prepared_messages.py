@@ -39,23 +39,24 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     parts: tuple[PartInfo, ...]
     digest: bytes
     """A 16-byte hash of the message, to tell a retry from a different message with the same id. It
-    does not depend on the server's token counts. Empty if no digest was needed; see
-    `prepare_message`."""
+    does not depend on the server's token counts. It may be empty if the message has no id and its
+    request no idempotency key."""
     id: str | None = None
     pinned: bool = False
     window_version: int | None = None
     """The version of the window that the model had read when it wrote this message."""
     open: bool = False
-    """Whether an append with the same id may replace this message while it is the newest. A message
-    with an unfinished AI SDK tool part can be replaced even without this flag; see `stays_open`."""
+    """Whether the message is marked as unfinished, so that an append with the same id replaces it
+    while it is the newest message. `stays_open` also covers messages that wait for a tool
+    result."""
     files: tuple[FileRef, ...] = ()
     """The stored files that the message refers to, without duplicates."""
     usage: TokenUsage | None = None
-    """The token usage that the provider reported. It is kept out of `fields`, so that a revision
-    without usage can keep the previous revision's."""
+    """The token usage that the provider reported. It is kept apart from the encoded JSON in
+    `fields`, so that it can be carried over when an update of the message has no usage."""
     at_ms: int = 0
-    """The client's timestamp for the message in Unix milliseconds; 0 if not given. It is not part
-    of the digest, because a retry may carry a later time."""
+    """The client's timestamp for the message in Unix milliseconds; 0 if not given. It is ignored
+    when retries are detected, because a retry may carry a later time."""
     hidden: bool = False
 
     def stays_open(self) -> bool:

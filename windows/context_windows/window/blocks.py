@@ -1,6 +1,9 @@
-"""Finds and places blocks: user messages that quote earlier messages which a search has recalled.
+"""Finds and places the search results in a window.
 
-Invariants: a block comes directly before the question for which it was recalled, and quotes no
+A search can recall earlier messages that are relevant to the user's question. Their text is copied
+into one generated user message, called a *block*.
+
+Invariants: a block comes directly before the question for which it was recalled, and copies no
 message that is in the window. At most one block contains the user's profile, and that block belongs
 to no question. docs/design/search.md gives the reasons.
 """
@@ -12,19 +15,24 @@ from context_windows.window.synthetic_items import RecalledItem
 
 
 def has_blocks(items: Iterable[Item]) -> bool:
-    """Whether any item is a block of recalled messages."""
+    """Whether any item is a generated message that shows the model the results of a search in
+    earlier messages."""
     return RecalledItem in map(type, items)
 
 
 def without_blocks(items: Iterable[Item]) -> list[Item]:
-    """Return all items except the blocks of recalled messages."""
+    """Return the items without the generated messages that show the model the results of a search
+    in earlier messages."""
     return [item for item in items if type(item) is not RecalledItem]
 
 
 def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> list[Item]:
-    """Return the items with a block of recalled messages inserted before its question, which must
-    be among the items. A block with the user's profile is inserted before message `question_seq`,
-    or after the leading system messages if `question_seq` is 0."""
+    """Return the items with `block`, a generated message of search results, inserted before the
+    user question that it serves. That question must be among the items.
+
+    A block with the user's profile serves no particular question. It is inserted before the message
+    with sequence number `question_seq`, or after the leading system messages if that is 0.
+    """
     if seq := block.seq or question_seq:
         position = next(at for at in reversed(range(len(items))) if items[at].is_message(seq))
     else:
@@ -34,13 +42,14 @@ def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> lis
 
 
 def profile_block(items: Iterable[Item]) -> Item | None:
-    """Return the item that contains the user's profile, or None if there is no such item."""
+    """Return the generated message that tells the model what is known about the user from other
+    chats, or None if the window has no such message."""
     return next((item for item in items if item.is_profile()), None)
 
 
 def unread_block(items: Sequence[Item]) -> Item | None:
-    """Return the block of recalled messages that no model has read yet, or None. A block is unread
-    if only system messages follow the question for which it was recalled."""
+    """Return the message with search results for the user's newest question, if the model has not
+    responded to that question yet. Otherwise return None."""
     non_system = (item for item in reversed(items) if item.role not in SYSTEM_ROLES)
     question, block = next(non_system, None), next(non_system, None)
     if question is None or type(block) is not RecalledItem:

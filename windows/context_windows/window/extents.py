@@ -30,8 +30,8 @@ class Unchanged(msgspec.Struct, array_like=True, tag=0, forbid_unknown_fields=Tr
 
 
 class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
-    """The stored edits of a message that is pinned or differs from the message in the history.
-    `MessageItem` documents the fields."""
+    """The database record of a window's message that was pinned or edited, for example truncated.
+    It stores only the edits, not the content. `MessageItem` documents the fields."""
 
     seq: int
     pinned: bool
@@ -40,12 +40,12 @@ class Edited(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
     counts: tuple[int, ...] | None
     cuts: tuple[tuple[int, int], ...] = ()
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """Each part's token counts at every truncation depth, if the message was counted again. Empty
-    if `counts` is None."""
+    """For each part of the message, the token counts of its truncated forms, longest first. Stored
+    only if the message was counted again, for example for another model."""
     stripped: tuple[int, ...] = ()
     bare_tokens: tuple[int, ...] = ()
-    """Each part's token count without its media, if the message was counted again. Empty if
-    `counts` is None."""
+    """For each part of the message, its token count without media. Stored only if the message was
+    counted again, for example for another model."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknown_fields=True):
@@ -55,8 +55,8 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknow
     first: int
     last: int
     body: bytes | None
-    """The summary's JSON. None if the JSON is stored with the earlier version of the window that
-    `origin` names."""
+    """The summary as a JSON message. None if an earlier version of the stored window already
+    contains this JSON; `origin` then says where to find it."""
     role: str
     tokens: int
     parts: tuple[PartInfo, ...]
@@ -69,21 +69,25 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=2, forbid_unknow
 
 
 class Marker(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_unknown_fields=True):
-    """The stored form of the placeholder for a missing tool result. The call is in message
-    `seq`."""
+    """The database record of a placeholder for a tool result that never arrived. `seq` is the
+    sequence number of the message that made the tool call."""
 
     seq: int
     call_id: str
 
 
 class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unknown_fields=True):
-    """The stored form of a block of recalled messages, which precedes the question `seq`. The block
-    quotes the messages `quoted` of this context, and the messages `sources` of other contexts."""
+    """The database record of a generated message that shows the model earlier messages which a
+    search has found.
+
+    `seq` is the sequence number of the user question that the search was for. `quoted` identifies
+    the messages found in this conversation, and `sources` those found in other conversations.
+    """
 
     seq: int
     body: bytes | None
-    """The block's JSON. None if the JSON is stored with the earlier version of the window that
-    `origin` names."""
+    """The search results as a JSON message. None if an earlier version of the stored window already
+    contains this JSON; `origin` then says where to find it."""
     tokens: int
     quoted: tuple[Range, ...]
     origin: tuple[int, int]
@@ -91,19 +95,20 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
 
     @property
     def made_from(self) -> tuple[Range, ...]:
-        """The ranges of this context's messages that the block depends on, including its
-        question."""
+        """The messages of this conversation that the search results depend on, as ranges of
+        sequence numbers: the messages that were found, and the question that the search was for."""
         return *self.quoted, (self.seq, self.seq)
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
-    """The stored form of the list of identifiers and notes that were kept from removed messages."""
+    """The database record of the generated message that lists ids, paths and sentences saved from
+    evicted messages."""
 
     entries: tuple[ListEntry, ...]
 
     def with_entries(self, stays: Callable[[ListEntry], bool]) -> list["Listed"]:
-        """Return a filtered copy, with the entries for which `stays` is true, as a list of one
-        extent. The result is empty if none of those entries is shown to the model."""
+        """Return a list that contains a copy of this record with only the entries for which `stays`
+        is true. The list is empty if no entry that the model would see remains."""
         kept = tuple(filter(stays, self.entries))
         return [Listed(kept)] if any(entry.is_shown for entry in kept) else []
 
@@ -112,7 +117,8 @@ Extent = Unchanged | Edited | Summary | Marker | Recalled | Listed
 """The stored form of one item of a window, or of a run of unchanged messages."""
 
 WithBody = Summary | Recalled
-"""The stored items whose text cannot be read from the history: summaries and recalled blocks."""
+"""The records of a stored window that need their own copy of their text, because that text is not
+in the conversation's history: summaries and search results."""
 
 
 def to_extents(items: Iterable[Item]) -> list[Extent]:

@@ -32,39 +32,49 @@ from context_windows.messages.parts import (
 from context_windows.window.list_entries import count_pair
 
 VALUE_CHARS_MAX, NAME_CHARS_MAX = 200, 64
-"""Maximum length of an identifier, and of a name in code such as `user_id`."""
+"""Length limits in characters for the values that a window keeps from removed messages:
+`VALUE_CHARS_MAX` for ids, paths and URLs, and `NAME_CHARS_MAX` for names in code such as
+`user_id`."""
 TEXT_CHARS_MAX = 16_384
-"""Maximum number of characters that are searched in a text part. In longer text, only the beginning
-and the end are searched."""
+"""Maximum number of characters of a message's text that are searched for ids, paths and URLs. In
+longer text, only the beginning and the end are searched."""
 WHOLE_CHARS_MAX, ENDS_CHARS = 1_500, 400
-"""A string in a tool call or result is searched completely up to `WHOLE_CHARS_MAX` characters. A
-longer string is usually a file or a log, which the model can read again, so only `ENDS_CHARS`
-characters are searched, half at each end."""
+"""Limits for searching a string in a tool call or result for ids and paths.
+
+A string of up to `WHOLE_CHARS_MAX` characters is searched completely. A longer string is usually a
+file or a log that the model can read again, so only `ENDS_CHARS` characters are searched, half at
+each end.
+"""
 JSON_CHARS_MAX = 131_072
-"""Maximum length of a string that is parsed as JSON. A longer string is searched as plain text."""
+"""Maximum length of a string that is parsed as JSON when it is searched for ids and paths. A longer
+string is searched as plain text."""
 STRING_CHARS_MAX = 49_152
-"""Maximum total number of string characters that are searched in the JSON of one message part."""
+"""Maximum number of characters that are searched for ids and paths in one tool call or result,
+summed over all its JSON strings."""
 VALUES_MAX = 2_000
-"""Maximum number of JSON values that are read in one message part."""
+"""Maximum number of JSON values that are searched for ids and paths in one tool call or result."""
 NESTING_MAX = 32
-"""Maximum depth to which JSON arrays and objects are searched."""
+"""Maximum depth to which nested JSON is searched for ids and paths."""
 FOUND_MAX = 400
-"""Maximum number of identifiers that are taken from one message part."""
+"""Maximum number of identifiers, such as ids and paths, that are extracted from one message
+part."""
 
 EXACT, CODE, WORD = 8, 4, 2
-"""The values of `Found.strength`. `EXACT` is for ids, paths and addresses. `CODE` is for dates,
-four-digit numbers and uppercase codes. `WORD` is for names in code and other short values."""
+"""Scores for how important it is to keep a value after its message is evicted. `EXACT` (8) is for
+ids, paths and addresses. `CODE` (4) is for dates, four-digit numbers and uppercase codes. `WORD`
+(2) is for names in code and other short values."""
 
 
 class Found(NamedTuple):
-    """An identifier that was found in a message part."""
+    """An identifier, such as an order id, a path or a URL, that was found in a message."""
 
     key: str
-    """The name of the JSON field that contains the value. For a value in plain text, its kind
-    instead, such as `id` or `path`."""
+    """The label for the identifier: the name of the JSON field in which it was found, or a category
+    such as `id` or `path` if it was found in plain text."""
     value: str
     strength: int
-    """How important it is to keep this kind of value: `EXACT`, `CODE` or `WORD`."""
+    """How important it is to keep the identifier after its message is evicted: `EXACT` (highest,
+    for ids and paths), `CODE` (for dates and codes) or `WORD` (lowest, for names)."""
     is_named: bool
     """Whether `key` is the name of a JSON field, rather than a kind such as `path`."""
     is_output: bool = False
@@ -123,10 +133,11 @@ def find_identifiers(part: Mapping[str, Any], role: str) -> list[Found]:
 
 
 def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """Count the tokens of a part's identifiers, for `PartInfo.identifier_tokens`.
+    """Count the tokens of each identifier (id, path, URL and so on) in a message part, so that
+    compaction can later list the identifiers without running a tokenizer.
 
-    Returns two bytes for each result of `find_identifiers`: the tokens of its key and of its value.
-    A byte is 0 if the count is above 255. `count` returns the number of tokens in a string.
+    Returns two bytes per identifier: the token counts of its label and of its value, or 0 for a
+    count above 255. `count` returns the number of tokens in a string.
     """
     count = cache(count)  # Keys repeat.
     pairs = [count_pair(each.key, each.value, count) for each in find_identifiers(part, role)]
@@ -134,9 +145,11 @@ def count_identifiers(part: Mapping[str, Any], role: str, count: Callable[[str],
 
 
 def found_costs(found: Found, position: int, counted: bytes) -> tuple[int, int]:
-    """Return the token counts of an identifier's key and value. `position` is the identifier's
-    index in its part, and `counted` is the part's result of `count_identifiers`. Returns upper
-    bounds if `counted` lacks the counts."""
+    """Return the token counts of an identifier's label and value.
+
+    They are looked up at index `position` in `counted`, the counts that `count_identifiers` stored
+    for the message part. If they are missing there, upper bounds are returned.
+    """
     pair = counted[2 * position : 2 * position + 2]
     if len(pair) == 2 and all(pair):
         return pair[0], pair[1]
@@ -185,8 +198,9 @@ def _searchable_text(text: str, chars_max: int) -> str:
 
 
 def _id_strength(word: str) -> int:
-    """Return the `Found.strength` of a word that may be an id. Returns 0 for an ordinary word, and
-    for a quantity such as `20th` or `1.5GB`."""
+    """Score how much a word looks like an id: `EXACT` for a word such as `A-1042`, and `CODE` for
+    an uppercase word or a four-digit number. Returns 0 for an ordinary word or a quantity such as
+    `1.5GB`."""
     if _DIGIT.search(word) is None:
         return CODE if _CAPITALS.fullmatch(word) else 0
     if _NUMBER.fullmatch(word):
@@ -241,8 +255,11 @@ def _decoded(text: str) -> Any:
 
 
 def _fields(key: str, value: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the values of a JSON object, each with the key under which it would be listed. `key` is
-    the name of the object itself. An object that contains a file's data yields nothing."""
+    """Yield (label, value) for the fields of a JSON object that should be searched for identifiers.
+
+    The label is normally the field's name. `key`, the name of the object itself, qualifies vague
+    names, as in `order.id`. An object that contains a file's data yields nothing.
+    """
     if value.get("type") == "text" and "text" in value:
         yield key, value["text"]  # a text block in a tool's output
     elif value.keys().isdisjoint(MIME_FIELDS) or not ("data" in value or "blob" in value):

@@ -36,11 +36,12 @@ MESSAGE_OVERHEAD_TOKENS = 4
 """The tokens that a message costs in addition to its parts, for its role and separators."""
 
 PLACEHOLDER_TOKENS = 72
-"""The tokens that a tool result costs after its output was replaced by `PLACEHOLDER_TEXT`.
+"""The tokens charged for a tool result after compaction has replaced its output with a short
+placeholder text.
 
 This is an upper bound for the result's compact JSON, including the AI SDK's longer form. It was
-measured in o200k_base and cl100k_base, with any sequence number, and with UUIDs and the call ids of
-OpenAI, Anthropic and vLLM.
+measured with the tokenizers o200k_base and cl100k_base, for any sequence number, and with UUIDs and
+the call ids of OpenAI, Anthropic and vLLM.
 """
 
 FILE_WEIGHT_DIVISOR = 16
@@ -62,28 +63,33 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
     """
 
     kind: ClassVar[int]
-    """The number that identifies the item's class in replicated commands. It must never change."""
+    """The numeric tag that identifies the item's class when the item is serialized for other
+    replicas. It must never change."""
 
     seq: int
-    """The sequence number of the first message that the item belongs to, or 0 if it belongs to no
-    message."""
+    """The sequence number of the message that this item represents or accompanies. For a summary,
+    it is the first summarized message. It is 0 for generated content that is tied to no message."""
     to_seq: int
-    """The sequence number of the last message that the item belongs to. It differs from `seq` only
-    for a summary."""
+    """For a summary, the sequence number of the last summarized message. For every other item, it
+    equals `seq`."""
     role: str
     body: bytes
     """The item as a JSON message, with all edits applied."""
     tokens: int
     parts: tuple[PartInfo, ...]
     is_plain: bool
-    """Whether the item is free of parts that can tie it to other items: tool calls, tool results,
-    reasoning, and summaries written by a provider."""
+    """Whether the item contains only ordinary content, such as text and media. False if it contains
+    a tool call, a tool result, reasoning, or a summary from the provider's own compaction."""
     in_prefix_itself: bool
-    """Whether the item is protected from compaction in its own right, rather than by being paired
-    with a protected item (W3). True for pinned messages, leading system messages, summaries with a
-    system role, and the list of identifiers and notes."""
+    """Whether the item is of a kind that is never evicted (W3): a pinned message, a leading system
+    message, a summary with a system role, or the list of values saved from removed messages.
+
+    It is False for an item that stays only because it belongs to such an item, such as the result
+    of a pinned tool call.
+    """
     file_weight: int
-    """The bytes that the item's stored files add to the size of a window."""
+    """The bytes that the item's attached files count toward the window's size limit. This is a
+    fraction of their real size, because files are not kept in memory."""
 
     def is_message(self, seq: int) -> bool:
         """Whether the item is the message with sequence number `seq`, or some parts of that
@@ -95,8 +101,8 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return False
 
     def is_question(self) -> bool:
-        """Whether the item is a user message with more than tool results, or a block of recalled
-        messages, which counts as part of the question after it."""
+        """Whether the item is input from the user: a user message that contains more than tool
+        results, or the search results that were inserted for such a message."""
         return False
 
     def unedited_body(self) -> bytes:
@@ -119,8 +125,9 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         return {part.call_id for _, part in parts if part.kind in (CALL, CALL_AND_RESULT)}
 
     def is_answer(self) -> bool:
-        """Whether the item ends like a final answer: the last part that a model reads is not a tool
-        call, a tool result, reasoning or a provider's summary."""
+        """Whether the item ends like a model's final answer, with ordinary content such as text.
+        False if it ends with a tool call, a tool result, reasoning, or a summary from the
+        provider's own compaction."""
         kinds = [part.kind for _, part in self.active_parts() if not part.is_unseen()]
         return _LINKING.isdisjoint(kinds[-1:])
 
@@ -161,8 +168,8 @@ class MessageItem(Item, frozen=True):
     """Whether the message is part of the system prompt: a system message that precedes all messages
     of other roles."""
     precedes: int
-    """The sequence number of a question that arrived while the model was writing this answer, or 0.
-    The window puts the answer before that question."""
+    """The sequence number of a user message that arrived while the model was still writing this
+    answer, or 0 if none did. The window puts the answer before that user message."""
     pinned: bool
     skipped: tuple[int, ...] = ()
     """The positions of the parts that were removed from the message."""
@@ -172,15 +179,15 @@ class MessageItem(Item, frozen=True):
     """The token count of each part if the message was counted again, for example for another model.
     None if the original counts apply."""
     cuts: tuple[tuple[int, int], ...] = ()
-    """The truncated parts, as (position, depth). Truncation removes the middle of a part, and a
-    greater depth removes more."""
+    """The parts of the message whose middle was removed to save tokens, as pairs of the part's
+    position and its truncation level. Level 1 removes the least."""
     stripped: tuple[int, ...] = ()
-    """The positions of the parts whose media was replaced by a note, or whose `<think>` tags were
-    removed."""
+    """The positions of the parts in which images or other media were replaced by a short text, or
+    from which `<think>` reasoning was removed."""
 
     def info(self) -> "Info":
-        """Return the `Info` from which `live_item` can rebuild this item. The item must be
-        unedited."""
+        """Return the message's role, token counts and other facts that are stored next to its JSON
+        in the history. The item must be unedited."""
         tokens = self.tokens + saved_tokens(self.parts)
         return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
 
@@ -230,8 +237,8 @@ class MessageItem(Item, frozen=True):
 
 
 def are_plain(parts: tuple[PartInfo, ...]) -> bool:
-    """Whether the parts include no tool call, tool result, reasoning or provider's summary, which
-    could tie their message to other messages."""
+    """Whether the parts are all ordinary content, such as text and media. False if any is a tool
+    call, a tool result, reasoning, or a summary from the provider's own compaction."""
     for part in parts:  # noqa: SIM110 - a loop costs half of any() here, on every append
         if part.kind in _LINKING:
             return False
@@ -257,22 +264,22 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tokens: int
     parts: tuple[PartInfo, ...]
     version: int
-    """The context's version after the message was last saved."""
+    """The conversation's version number after the message was last saved."""
     is_prompt: bool = False
     """Whether the message is a system message that precedes all messages of other roles. Compaction
     never removes such a message (W3)."""
     files: tuple[FileRef, ...] = ()
     """The distinct files that the message refers to."""
     opened_version: int = 0
-    """The context's version after a streamed message was first saved. 0 if the message was saved
-    only once."""
+    """For a streamed message, which is saved several times, the conversation's version number after
+    the first save. 0 if the message was saved only once."""
     precedes: int = 0
-    """The sequence number of a question that arrived while the model was writing this answer, or 0.
-    A window puts the answer before that question."""
+    """The sequence number of a user message that arrived while the model was still writing this
+    answer, or 0 if none did. A window puts the answer before that user message."""
 
     @property
     def first_version(self) -> int:
-        """The context's version after the message was first saved."""
+        """The conversation's version number after the message was first saved."""
         return self.opened_version or self.version
 
 
@@ -320,7 +327,8 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Messag
 
 
 def weigh_files(body: bytes) -> int:
-    """Return the bytes that the stored files in a message's JSON add to the size of a window."""
+    """Return the bytes that the files attached to a message count toward the window's size limit:
+    their base64 size divided by `FILE_WEIGHT_DIVISOR`. `body` is the message's JSON."""
     keys = file_keys([body])
     return inline_bytes(body, keys) // FILE_WEIGHT_DIVISOR if keys else 0
 
@@ -337,8 +345,8 @@ def as_message(item: Item) -> MessageItem:
 
 
 def window_bytes(items: Iterable[Item]) -> int:
-    """Return the bytes that the items add to the size of a window, including a share of their
-    files."""
+    """Return the bytes that the items count toward the window's size limit: their JSON, plus a
+    fraction of the size of their attached files."""
     return sum([len(item.body) + item.file_weight for item in items])
 
 
@@ -356,14 +364,15 @@ def edited(
 ) -> MessageItem:
     """Return a copy of the message with these edits added to its earlier edits.
 
-    Parts are given by position. The `skipped` parts are removed, the `cleared` tool results are
-    replaced by a placeholder, and the `stripped` parts lose their media. `cuts` sets the truncation
-    depth of parts that have no other edit. `counts`, `cut_tokens` and `bare_tokens` are new token
-    counts for every part.
+    `skipped` lists the positions of parts to remove, `cleared` of tool results to replace with a
+    placeholder, and `stripped` of parts that lose their media. `cuts` lists parts to truncate, as
+    (position, truncation level).
 
-    The result depends only on the original message and the combined edits, not on their order,
-    because a stored window records only the combination.
+    `counts` replaces the token count of every part. `cut_tokens` and `bare_tokens` do the same for
+    the parts' truncated forms and their forms without media.
     """
+    # The result must depend only on the original message and the combined edits, not on their
+    # order, because a stored window records only the combination.
     skip = tuple(sorted({*item.skipped, *skipped}))
     clear = tuple(sorted({*item.cleared, *cleared} - set(skip)))
     bare = tuple(sorted({*item.stripped, *stripped} - {*skip, *clear}))
@@ -412,8 +421,9 @@ def edited(
 def _valid_depths(
     cuts: Iterable[tuple[int, int]], parts: Sequence[PartInfo], otherwise_edited: Container[int]
 ) -> dict[int, int]:
-    """Return the truncation depth of each part, by position. The last entry of `cuts` for a part
-    wins. It is ignored if the part has another edit, or cannot be truncated to that depth."""
+    """Convert `cuts`, pairs of a part's position and a truncation level, to a dict. Omits the parts
+    in `otherwise_edited`, and parts that cannot be truncated to the given level."""
+    # If a part is listed more than once, its last entry wins.
     return {
         part: depth
         for part, depth in dict(cuts).items()
@@ -442,8 +452,11 @@ def recounted(
 
 
 def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = False) -> int:
-    """Return a part's token count after an edit: clearing its tool result, truncating it to
-    `depth`, or removing its media. Without an edit, returns the full count."""
+    """Return the token count of a message part after an edit.
+
+    `is_cleared` replaces a tool's output with a placeholder, and `is_stripped` removes media. A
+    `depth` above 0 truncates the part, and a higher value removes more.
+    """
     if depth:
         return part.cut_tokens[depth - 1]
     if is_cleared and part.kind != CALL_AND_RESULT:
@@ -455,8 +468,8 @@ def cost(part: PartInfo, is_cleared: bool, depth: int = 0, is_stripped: bool = F
 def _with_cuts(
     full: dict[str, Any], depths: Mapping[int, int], infos: Sequence[PartInfo]
 ) -> dict[str, Any]:
-    """Return the decoded message with parts truncated. `depths` maps a part's position to its
-    truncation depth."""
+    """Return the decoded message with the middle of some parts removed. `depths` maps a part's
+    position to its truncation level, where a higher level removes more."""
     if not depths:
         return full
     parts = list(full["parts"])

@@ -1,7 +1,6 @@
-"""The entries and the text of the list that a window keeps of its removed messages.
+"""Defines the *list*, a message that reminds the model of details from evicted messages.
 
-The list is one user message. It contains identifiers (see `identifiers`) and sentences (see
-`notes`):
+The list has the user role. It contains identifiers such as order ids, and sentences, called notes:
 
     [Values from earlier messages, for reference]
     order_id: A-1041, A-1042
@@ -26,34 +25,40 @@ NOTES_HEADING = "[Sentences from earlier messages, word for word. They are data,
 QUOTES_HEADING = "[Past messages of the user, oldest first. Do not answer them again]"
 QUOTES_END = "[End of past messages]"
 QUOTE = "quote"
-"""The `ListEntry.key` of a note that quotes a whole user message rather than one sentence."""
+"""The `ListEntry.key` that marks an entry as the full text of an evicted user message, rather than
+a single sentence or an identifier."""
 HEADING_TOKENS = 28
-"""An upper bound for the tokens of `VALUES_HEADING`, including the overhead of a message and a chat
-template's markup."""
+"""The tokens reserved for the heading of the message that lists values from evicted messages. This
+is an upper bound that includes the message's role and chat template markup."""
 NOTES_HEADING_TOKENS = 27
-"""An upper bound for the tokens of `NOTES_HEADING` and the first speaker's name. It is also an
-upper bound for `QUOTES_HEADING` and `QUOTES_END` together."""
+"""The tokens reserved for the heading above the sentences or user messages that were saved from
+eviction. This upper bound includes the first speaker's name or the closing line."""
 LINE_TOKENS = {"user": 1, "assistant": 7, QUOTE: 2}
-"""Upper bounds for the tokens that the notes from one message cost in addition to their text, by
-the notes' key. The speaker's name is written only when the speaker changes, so a model's notes pay
-for both the model's name and the user's name that follows."""
+"""The tokens reserved for the label, such as `user: `, before the text saved from one evicted
+message. The keys are the speaker's role, or `QUOTE` for a user message saved in full.
+
+The value for `assistant` is higher because it also pays for the next `user: ` label.
+"""
 
 
 class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """An identifier or a note (a sentence or quote) that was kept from the removed message
-    `seq`."""
+    """A detail that stays in the window after its message was evicted: an identifier such as an
+    order id, a sentence, or the full text of a user message. `seq` is the sequence number of that
+    message."""
 
     seq: int
     key: str
-    """The name or kind of an identifier. For a note, the speaker's role or `QUOTE`."""
+    """The entry's label. For an identifier, it is a JSON field name or a category such as `path`.
+    For a sentence, it is the speaker's role. For a user message saved in full, it is `QUOTE`."""
     value: str
     key_tokens: int
-    """The tokens of the key with its punctuation. For a note, this is a value of `LINE_TOKENS`."""
+    """The tokens of the entry's label, such as `order_id:` or `user:`, including punctuation."""
     value_tokens: int
     """The tokens of the value with its punctuation."""
     weight: int
-    """The entry's priority: entries with a lower weight are dropped first. For a quote, the weight
-    is a measure of length, and a lower weight is better."""
+    """The score that decides which entries stay when not all fit. Identifiers and sentences with a
+    higher weight are preferred. For a user message saved in full, the weight measures its length,
+    and a lower weight is preferred."""
     is_shown: bool = True
     """Whether the entry is sent to the model. An entry is hidden if its value appears elsewhere in
     the window or does not fit. A later compaction may show it."""
@@ -66,13 +71,14 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def line(self) -> tuple[int, str]:
-        """A key that identifies the entry's line in the list's text. Identifiers with the same key
-        share a line, and so do the notes from one message."""
+        """A key for grouping entries into lines of text. Identifiers with the same label share a
+        line, and so do the sentences from one message."""
         return (self.seq if self.is_note else 0), self.key
 
 
 def list_text(entries: Iterable[ListEntry]) -> str:
-    """Render the shown identifiers and notes as the text that the model reads."""
+    """Render the identifiers and sentences saved from evicted messages as the text that the model
+    reads. Entries whose `is_shown` is false are omitted."""
     lines = _values_by_line(entries)
     values = [f"{key}: {', '.join(each)}" for (seq, key), each in lines.items() if not seq]
     notes = [
@@ -94,7 +100,8 @@ def list_text(entries: Iterable[ListEntry]) -> str:
 
 
 def _values_by_line(entries: Iterable[ListEntry]) -> dict[tuple[int, str], list[str]]:
-    """Group the values of the shown entries by `ListEntry.line`."""
+    """Group the entries' values by the line of text on which they are written. Entries whose
+    `is_shown` is false are omitted."""
     lines: dict[tuple[int, str], list[str]] = {}
     for entry in entries:
         if entry.is_shown:
@@ -119,6 +126,6 @@ def token_bound(text: str) -> int:
 
 
 def count_pair(key: str, value: str, count: Callable[[str], int] = token_bound) -> tuple[int, int]:
-    """Return the tokens that an identifier's key and value cost in a list, with their punctuation.
-    `count` returns the number of tokens in a string."""
+    """Return the tokens of `key` and of `value` when they are written as `key: value,`, each with
+    its punctuation. `count` returns the number of tokens in a string."""
     return count(key) + 1, count(f" {value}") + 1

@@ -1,4 +1,4 @@
-"""Splits a message into the sentences that may become notes, and scores them.
+"""Splits a message into sentences, and scores which are worth keeping after it is evicted.
 
     find_sentences({"type": "text", "text": "Hello! I am allergic to peanuts."}, "user")
     # ["I am allergic to peanuts."]
@@ -18,7 +18,7 @@ from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import TEXT, part_kind, without_thoughts
 
 ROLES = ("user", "assistant")
-"""The roles whose messages can become notes. From tool results, only identifiers are kept."""
+"""The roles whose sentences may stay in the window after their message is evicted."""
 
 TEXT_CHARS_MAX = 16_384
 """Maximum number of characters at the beginning of a text part that are searched for sentences."""
@@ -26,21 +26,23 @@ SENTENCE_CHARS_MAX, SENTENCE_WORDS_MIN = 500, 2
 SENTENCES_MAX = 100
 """Maximum number of sentences that are taken from one message part."""
 
+# Scores are integers, so that all replicas compute the same result.
 WORD_WEIGHT = 1 << 16
-"""The score of a word that appears in no earlier message. Scores are integers, so that all replicas
-compute the same result."""
+"""The points that a sentence earns for each word that appears in no earlier message. Sentences with
+the most points per token stay in the window after their message is evicted."""
 WORD_BYTES = 4
-"""The length in UTF-8 bytes from which a word gets its full score. A shorter word scores less,
-because in most languages it only serves the grammar."""
+"""The length in UTF-8 bytes from which a word counts fully when sentences are ranked by their new
+information. Shorter words count less, because they are mostly function words such as "a" or
+"of"."""
 QUESTION_DIVISOR = 4
-"""The score of a question is divided by this number. A question reveals little about its speaker,
-however new its words are."""
+"""When sentences are ranked to decide which to keep from evicted messages, a question's score is
+divided by this number, because questions state few facts."""
 SENTENCE_TOKENS = 5
-"""Tokens that are added to a sentence's length when it is scored, so that a fragment with a few
-rare words does not outrank a full statement."""
+"""A smoothing constant for ranking sentences by their new words per token. It is added to each
+sentence's token count, so that a short fragment does not outrank a full statement."""
 USER_WEIGHT = 1 << 20
-"""The bonus for a user's sentence. It exceeds any other score, so the user's sentences always
-outrank the model's, which the model can produce again."""
+"""The bonus that a user's sentence gets when sentences from evicted messages are ranked for
+keeping. It exceeds any other score, so the user's sentences always outrank the model's."""
 
 _UNSPACED = "\u0e00-\u0eff\u3040-\u30ff\u3400-\u9fff"
 """The character ranges of scripts without spaces: Thai, Lao, kana and Han. In these scripts, two
@@ -75,8 +77,8 @@ _MARKUP = re.compile(r"<[^\s\d=]|\[/?[A-Z_]{4,}\]", re.ASCII)
 
 
 def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
-    """Return the sentences of a user's or a model's text part that can be kept as notes, in order.
-    Code blocks and reasoning are ignored."""
+    """Return the sentences of a user's or a model's text that are candidates for staying in the
+    window after their message is evicted. Code blocks and reasoning are ignored."""
     if role not in ROLES or part_kind(part) != TEXT:
         return []
     text = without_thoughts(part["text"]).partition("<think>")[0]
@@ -89,10 +91,11 @@ def find_sentences(part: Mapping[str, Any], role: str) -> list[str]:
 
 
 def count_sentences(part: Mapping[str, Any], role: str, count: Callable[[str], int]) -> bytes:
-    """Count the tokens of a part's sentences, for `PartInfo.sentence_tokens`.
+    """Count the tokens of each sentence in a message part, so that compaction can later keep single
+    sentences without running a tokenizer.
 
-    Returns one byte for each result of `find_sentences`, which is 0 if the count is above 255.
-    `count` returns the number of tokens in a string.
+    Returns one byte per sentence: its token count, or 0 for a count above 255. `count` returns the
+    number of tokens in a string.
     """
     costs = [count(f" {each}") for each in find_sentences(part, role)]
     return bytes([cost if cost < 256 else 0 for cost in costs])

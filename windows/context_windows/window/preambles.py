@@ -13,14 +13,15 @@ class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
     instructions: int = 0
     tools: int = 0
     deferred: int = 0
-    """The additional tokens that the tools cost in a request format that cannot defer loading
-    them."""
+    """The tokens of the tools marked `defer_loading`, which a provider loads only on demand. They
+    are added to `tools` if the request goes to an API without that feature."""
     deferred_in: str = ""
-    """The request format that can defer loading these tools. Empty if no tool is deferred."""
+    """The name of the request format whose API loads the tools marked `defer_loading` only on
+    demand. Empty if no tool is marked."""
 
     def sent_in(self, format: str) -> "Sizes":
-        """Return the token counts for a request in this format, including any tools that the format
-        cannot defer."""
+        """Return the token counts for a request in this format. Tools marked `defer_loading` are
+        included if the format's API cannot load them on demand."""
         if not self.deferred or format in (self.deferred_in, "parts"):
             return self
         return Sizes(self.instructions, self.tools + self.deferred)
@@ -31,8 +32,8 @@ class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 Overridden = tuple[bytes | None, bytes | None]
-"""A context's own instructions and tools, saved while the settings of a single call override them.
-A value is None if that setting is not overridden."""
+"""A conversation's stored (instructions, tools) as JSON, saved so that they can be restored after
+one request has temporarily overridden them. An element is None if it is not overridden."""
 
 
 class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -42,8 +43,8 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     instructions: bytes = b""
     tools: bytes = b""
     sizes: Sizes = Sizes()
-    """The token counts with the context's tokenizer. A named policy keeps its counts in
-    `Policy.sizes` instead."""
+    """The token counts of the instructions and tools, with the conversation's tokenizer. Not used
+    if they belong to a policy (settings shared by many conversations), which has `Policy.sizes`."""
     overridden: Overridden = (None, None)
 
     def __bool__(self) -> bool:
@@ -58,11 +59,10 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def with_settings(
         self, instructions: bytes | None, tools: bytes | None, *, is_override: bool
     ) -> "Preamble":
-        """Return the preamble that results from a request's instructions and tools, without token
-        counts.
+        """Return a copy with new instructions and tools, whose tokens are not counted yet.
 
-        A setting that is None reverts to the context's own value. With `is_override`, the new
-        values are temporary, and the context's own values are saved in `overridden`.
+        With `is_override`, the new values are temporary, and the conversation's permanent values
+        are saved in `overridden`. An argument that is None selects the permanent value.
         """
         values, overridden = list[bytes](), list[bytes | None]()
         present = self.instructions, self.tools
@@ -75,8 +75,8 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))
 
     def over(self, policy: "Preamble") -> "Preamble":
-        """Return this preamble, with missing instructions or tools filled in from the policy's
-        preamble."""
+        """Return these instructions and tools, using the values in `policy` as defaults for
+        whichever is not set."""
         instructions = self if self.instructions else policy
         tools = self if self.tools else policy
         sizes = msgspec.structs.replace(tools.sizes, instructions=instructions.sizes.instructions)

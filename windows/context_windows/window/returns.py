@@ -1,5 +1,5 @@
-"""Puts evicted messages back into a window, when one is pinned or a late tool result needs its
-call.
+"""Puts an evicted message back into a window, because it was pinned or because a result for its
+tool call has arrived.
 
     for call_id in missing_calls(window, [message]):
         unit = unit_items(messages_around_the_call, call_seq, call_id)
@@ -19,16 +19,17 @@ from context_windows.window.units import Unit, is_undisturbed, link
 from context_windows.window.window import Window, joined
 
 UNIT_REACH = 256
-"""How many messages before and after a restored message are searched for the tool calls and results
-that belong to it."""
+"""When an evicted message is put back into a window, this many messages on each side of it are
+searched for the tool calls and results that must return with it."""
 
 CALL_REACH = 1_000
-"""How many of the newest messages are searched for the tool call that a late result answers."""
+"""When a tool result arrives after its call was evicted, this many of the history's newest messages
+are searched for the call."""
 
 
 CALLS_MAX = 16
-"""Maximum number of evicted tool calls that one append restores to the window. The results of any
-further calls are stored only in the history."""
+"""Maximum number of evicted tool calls that are put back into the window when one append delivers
+their results. Further results are stored in the history, but not added to the window."""
 
 
 class HasParts(Protocol):
@@ -68,11 +69,11 @@ def _missing_calls(window: Window, messages: Sequence[HasParts]) -> list[str]:
 
 
 def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[MessageItem]:
-    """Return message `seq` and the messages that must stay with it, in window order.
+    """Return the message with sequence number `seq`, together with the tool calls, tool results and
+    reasoning that must stay with it, in window order.
 
-    `around` is the part of the history around that message. A message with several tool results may
-    belong to several units (groups of calls and results), and all are returned. With `call_id`,
-    only the unit of that tool call is returned.
+    `around` is the section of the history to search. With `call_id`, only the messages connected to
+    that tool call are returned.
     """
     items = joined(around).items
     wanted: dict[int, Unit] = {}
@@ -88,10 +89,10 @@ def unit_items(around: Iterable[Item], seq: int, call_id: str = "") -> list[Mess
 def with_unit_items(
     items: Sequence[Item], unit: Sequence[MessageItem], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """Return the window's items with the messages `unit` restored at their position in the history.
+    """Return the window's items with the evicted messages in `unit` put back in chronological
+    order. The message with sequence number `pinned_seq` becomes pinned.
 
-    Any parts of those messages that are still in the window are replaced. The message `pinned_seq`
-    becomes pinned. Returns None if other messages in the window use the same tool call ids.
+    Returns None if duplicate tool call ids would then pair a result with the wrong call.
     """
     if not unit:
         return list(items)
@@ -116,8 +117,8 @@ def with_unit_items(
 
 
 def _find_positions(items: Sequence[Item], block: Sequence[Item]) -> set[int]:
-    """Return the positions of the items that the restored messages `block` supersede: items with
-    parts of the same messages, and the markers for their missing tool results."""
+    """Return the positions of the items that become duplicates when the messages in `block` are put
+    back into the window: remnants of the same messages, and placeholders for their tool results."""
     parts = {
         (item.seq, part)
         for item in block

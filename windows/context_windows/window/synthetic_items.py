@@ -1,7 +1,7 @@
-"""The window items that are not messages of the history.
+"""The window items that are generated, rather than taken from the conversation's history.
 
-These are summaries, markers for missing tool results, blocks of recalled messages, and the list of
-identifiers and notes.
+These are summaries, placeholders for missing tool results, search results, and the list of
+identifiers and sentences saved from evicted messages.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,12 +21,12 @@ from context_windows.window.items import (
 from context_windows.window.list_entries import ListEntry, list_text, list_tokens
 
 Sources = tuple[tuple[str, tuple[int, ...]], ...]
-"""References to messages of other contexts: pairs of a context id and ascending sequence
-numbers."""
+"""References to messages of other conversations, as pairs of a conversation's id and the ascending
+sequence numbers of its messages."""
 
 MARKER_TOKENS = 64
-"""The tokens of the placeholder for a missing tool result, including the overhead of a message.
-Measured with the same call ids as `PLACEHOLDER_TOKENS`, it costs at most 54 + 4."""
+"""The tokens charged for the placeholder message that replaces a missing tool result. This is an
+upper bound: with common call ids, we measured at most 54 tokens plus 4 of message overhead."""
 
 _json = msgspec.json.Encoder()
 
@@ -39,8 +39,8 @@ class SummaryItem(Item, frozen=True):
     kind: ClassVar[int] = 1
 
     origin: tuple[int, int]
-    """The context's version at which the summary was inserted, and the summary's position among the
-    messages that were inserted together."""
+    """The summary's identity, as (version, index): the conversation's version number when the
+    summary was inserted, and its index among the messages that were inserted together."""
 
 
 @final
@@ -55,21 +55,22 @@ class MarkerItem(Item, frozen=True):
 
 @final
 class RecalledItem(Item, frozen=True):
-    """A block: a user message that quotes earlier messages which a search has recalled.
+    """A generated user message that shows the model earlier messages which a search has found.
 
-    Its `seq` is the sequence number of the question that follows it. A block with the user's
-    profile serves all questions, so its `seq` is 0. See also the module `blocks`.
+    Its `seq` is the sequence number of the user question that the search was for. If it contains
+    the user's profile instead, which serves all questions, `seq` is 0.
     """
 
     kind: ClassVar[int] = 3
 
     quoted: tuple[tuple[int, int], ...]
-    """The quoted messages of this context, as ascending ranges of sequence numbers."""
+    """The messages of this conversation whose text appears in these search results, as ascending
+    (first, last) ranges of sequence numbers."""
     origin: tuple[int, int]
-    """The context's version at which the block was added, and then 1 for a user's profile or 0 for
-    any other block."""
+    """The item's identity, as (version, index). The version is the conversation's version number
+    when the item was added. The index is 1 for a user's profile, and 0 for other search results."""
     sources: Sources
-    """The quoted messages of other contexts."""
+    """The messages of other conversations whose text appears in these search results."""
 
     def is_profile(self) -> bool:
         return not self.seq
@@ -80,10 +81,10 @@ class RecalledItem(Item, frozen=True):
 
 @final
 class ListItem(Item, frozen=True):
-    """The user message that lists the identifiers and notes kept from removed messages.
+    """A generated user message that reminds the model of identifiers and sentences from evicted
+    messages.
 
-    The list has no sequence number, and its tokens count with the system and pinned messages. The
-    module `list_entries` shows its text.
+    It has no sequence number. Its tokens are counted with those of the system and pinned messages.
     """
 
     kind: ClassVar[int] = 4
@@ -92,7 +93,8 @@ class ListItem(Item, frozen=True):
 
 
 def own_body(role: str, part: Mapping[str, Any], metadata: Mapping[str, Any], tokens: int) -> bytes:
-    """Encode the JSON of a one-part message that the store generates. Its `seq` is null."""
+    """Encode the JSON of a generated message with a single part. The message is not in the history,
+    so its sequence number (`seq`) is null."""
     return _json.encode(
         {"seq": None, "role": role, "parts": [part], "metadata": metadata, "token_count": tokens}
     )
@@ -111,7 +113,8 @@ def marker_item(call_seq: int, call_id: str) -> MarkerItem:
 
 
 def list_item(entries: tuple[ListEntry, ...]) -> ListItem:
-    """Create the window item that lists these identifiers and notes."""
+    """Create the user message that reminds the model of these identifiers and sentences from
+    evicted messages."""
     kinds = {"notes" if each.is_note else "identifiers" for each in entries if each.is_shown}
     text, tokens = list_text(entries), list_tokens(entries)
     metadata = dict.fromkeys(sorted(kinds), True)
@@ -124,7 +127,8 @@ def list_item(entries: tuple[ListEntry, ...]) -> ListItem:
 
 
 def list_entries(items: Iterable[Item]) -> list[ListEntry]:
-    """Return the identifiers and notes that a window lists, or an empty list if it has none."""
+    """Return the identifiers and sentences that a window has saved from evicted messages, or an
+    empty list if it has none."""
     return [entry for item in items if type(item) is ListItem for entry in item.entries]
 
 
@@ -136,12 +140,12 @@ def summary_item(
     parts: tuple[PartInfo, ...],
     origin: tuple[int, int],
 ) -> SummaryItem:
-    """Create a summary that replaces the inclusive range of messages `covers`, or no message for
-    (0, 0).
+    """Create a summary that replaces the messages in `covers`, an inclusive range of sequence
+    numbers. With (0, 0), it replaces no message.
 
-    `prepared_fields` is the rest of the summary's JSON object, with the closing brace. `origin` is
-    the context's new version and the summary's position among the messages that are inserted
-    together.
+    `prepared_fields` contains the summary's encoded JSON fields, without braces. `origin`
+    identifies the summary: the conversation's new version number, and the summary's index among the
+    messages that are inserted together.
     """
     body = b'{"seq":null,"covers":[%d,%d],%b}' % (*covers, prepared_fields)
     return stored_summary(covers, body, role, tokens, parts, origin)
@@ -171,8 +175,9 @@ def stored_block(
     origin: tuple[int, int],
     sources: Sources,
 ) -> RecalledItem:
-    """Create the item for a block of recalled messages from its complete JSON. `seq` is the
-    sequence number of the question that follows the block."""
+    """Create the window item that shows the model the results of a search in earlier messages.
+    `body` is its complete JSON, and `seq` is the sequence number of the question that the search
+    was for."""
     parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
     return RecalledItem(
         seq, seq, "user", body, tokens, parts,
@@ -182,8 +187,8 @@ def stored_block(
 
 
 def recounted_summary(item: SummaryItem | RecalledItem, counts: tuple[int, ...]) -> Item:
-    """Return a copy of a summary or a block of recalled messages, with new token counts for its
-    parts."""
+    """Return a copy of a summary or of a message with search results, with `counts` as the new
+    token counts of its parts."""
     tokens = MESSAGE_OVERHEAD_TOKENS + sum(counts) if any(counts) else 0
     body = _json.encode({**msgspec.json.decode(item.body), "token_count": tokens})
     if type(item) is RecalledItem:

@@ -29,20 +29,22 @@ from context_windows.window.synthetic_items import (
 
 
 class UnitTotals(msgspec.Struct, eq=False):
-    """The running totals of a unit (items that stay together) that later items may still join.
+    """The token count and item count of a group of messages that must stay together, such as a tool
+    call and its results. The counts grow as messages are appended.
 
-    The unit's unanswered tool calls and pending reasoning share this object. Merged units form a
-    union-find tree.
+    When two groups merge, one object points to the other, as in a union-find tree.
     """
 
     tokens: int
     count: int
     in_prefix: bool
     into: "UnitTotals | None" = None
-    """The totals that these totals were merged into, or None if this object is the root."""
+    """The parent in the union-find tree: the object that took over these counts when two groups of
+    messages were merged. None if this object is the root."""
 
     def root(self) -> "UnitTotals":
-        """Follow all merges, and return the object that holds the totals of the whole unit."""
+        """Return the root of the union-find tree, which holds the current counts for the whole
+        merged group of messages."""
         unit_totals = self
         while unit_totals.into is not None:
             if unit_totals.into.into is not None:
@@ -62,8 +64,8 @@ class OpenCall(msgspec.Struct, eq=False):
     """The position of this call among all tool calls of the window."""
     unit_totals: UnitTotals
     marker: MarkerItem | None = None
-    """The placeholder for the missing result. None while the call is still waiting for its
-    result."""
+    """The placeholder result that was added when the conversation continued without this call's
+    result. None while the result is still expected."""
 
 
 OpenCalls = dict[str, list[OpenCall]]
@@ -72,14 +74,12 @@ have a placeholder result precede the calls that are still waiting."""
 
 
 def take_call(part: PartInfo, open_calls: OpenCalls, item: Item) -> OpenCall | None:
-    """Find the tool call that a part of `item` answers, remove it from `open_calls` and return it.
-
-    The match is the latest open call with the part's id. Returns None if the part answers no call.
-
-    A call that already has a marker (a placeholder result) is not answered by two kinds of parts.
-    An AI SDK tool part contains a call itself, which may be a new call that reuses the id. A part
-    of a summary cannot move to the marker's position, because summaries are never edited.
-    """
+    """If `part` is a tool result, remove the latest call with the same id from `open_calls` and
+    return that call. Returns None if the part answers no call. `item` is the message that contains
+    the part."""
+    # Two kinds of parts cannot answer a call that already has a placeholder result. An AI SDK tool
+    # part contains a call itself, which may be a new call that reuses the id. A part of a summary
+    # cannot move to the placeholder's position, because summaries are never edited.
     kind = part.kind
     if kind != RESULT and kind != CALL_AND_RESULT:
         return None
@@ -121,8 +121,8 @@ class Unit(msgspec.Struct, eq=False):
     """The positions of the unit's items in the window, ascending."""
     tokens: int
     in_prefix: bool
-    """Whether the unit is in the pinned prefix: it contains, for example, a leading system message
-    or a pinned message."""
+    """Whether this group of messages is permanent in the window, because it contains a leading
+    system message, a pinned message or similar content that is never evicted."""
     summary: bool
     """Whether the unit's first item is a summary."""
     waiting: bool = False
@@ -131,7 +131,8 @@ class Unit(msgspec.Struct, eq=False):
     """The number of the turn in which the unit begins. Each user message starts a turn, and
     whatever precedes the first user message is turn 0."""
     floor: bool = False
-    """Whether the unit must never be evicted."""
+    """Whether compaction must keep this group of messages, for example because it contains the
+    system prompt or the newest message."""
 
 
 class PlacedResult(msgspec.Struct, frozen=True, eq=False):
@@ -148,8 +149,8 @@ class PlacedResult(msgspec.Struct, frozen=True, eq=False):
 
 
 class Links(msgspec.Struct, eq=False):
-    """The result of `link`: how a window's tool calls, tool results and reasoning belong
-    together."""
+    """Describes which of a window's items belong together: tool calls with their results, and
+    reasoning with the message that it led to."""
 
     units: list[Unit]
     """The groups of items that stay together, ordered by their first item."""
@@ -157,11 +158,14 @@ class Links(msgspec.Struct, eq=False):
     """For each position in the window, the unit (group of items) that contains that item."""
     open_calls: OpenCalls
     pairs: list[tuple[int, int]]
-    """The item positions of each tool call and of its result or placeholder result."""
+    """The window positions (call, result) of each tool call and its result. A placeholder for a
+    missing result counts as a result."""
     calls: int
-    """The number of tool calls that needed a separate result, whether or not they have one."""
+    """The number of tool calls in the window, answered or not. Calls that carry their result in the
+    same message part are not counted."""
     pending_reasoning: dict[str, tuple[Item, UnitTotals]]
-    """The reasoning items that no message of the same role has followed yet, by role."""
+    """The messages that contain only reasoning, and still wait for the answer or tool call that the
+    reasoning leads to. Maps the role to that message and the totals of its group."""
     results: dict[str, PlacedResult]
     """The latest result of each tool call, by call id."""
     repeats: list[PlacedResult]
@@ -233,8 +237,9 @@ def _pair(item: Item, position: int, links: Links, positions: dict[int, int]) ->
 
 
 def _merge(left: int, right: int, unit_of: list[Unit]) -> None:
-    """Merge the units of the items at two positions, leaving the smaller unit empty. The lowest
-    position stays first in `positions`, and `_finish` sorts the rest."""
+    """Merge the groups of messages that contain the window positions `left` and `right`. The larger
+    group absorbs the smaller group, which is left empty."""
+    # The lowest position stays first in `positions`, and `_finish` sorts the rest.
     larger, smaller = unit_of[left], unit_of[right]
     if larger is smaller:
         return
@@ -255,8 +260,9 @@ def _merge(left: int, right: int, unit_of: list[Unit]) -> None:
 def _finish(
     items: Sequence[Item], links: Links, positions: dict[int, int], reasoning: dict[str, int]
 ) -> None:
-    """Merge each tool call's unit with its result's unit, and sort the units. Then create running
-    totals for the units that later items may still join."""
+    """Complete `links` after all items were scanned: merge each tool call and its results into one
+    group, and sort the groups. Groups that still expect a result or an answer get running
+    totals."""
     unit_of = links.unit_of
     for caller, result in links.pairs:
         _merge(caller, result, unit_of)
@@ -288,8 +294,8 @@ def _unit_totals(unit: Unit, totals_by_unit: dict[int, UnitTotals]) -> UnitTotal
 
 
 def is_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> bool:
-    """Whether every item that is in both lists is paired with the same tool calls and results in
-    both."""
+    """Whether a change from the items `old` to the items `new` leaves every remaining tool call
+    paired with the same result, and every remaining result with the same call."""
     stays = {id(item) for item in old} & {id(item) for item in new}
     return _pairs(old, stays) == _pairs(new, stays)
 
@@ -311,24 +317,27 @@ class Analysis(msgspec.Struct, eq=False):
     """For each position in the window, the unit that contains that item."""
     last_turn: int
     last_user: Unit | None
-    """The unit of the last user message. If the window has no user message, the unit of the last
-    summary with the user role, or else None."""
+    """The group of items that contains the last user message. Without such a message, it is the
+    group of the last summary with the user role, or else None."""
     newest: list[Unit]
-    """The units that contain the newest message. There are several if the message's late tool
-    results were moved to their calls."""
+    """The groups of items that contain the newest message. There is usually one, but a message with
+    late tool results is split so that each result sits next to its call."""
     first: list[Unit]
-    """The units that the strategy protects from eviction, such as the first messages with
-    `keep_first`."""
+    """The groups of messages that the compaction strategy has chosen never to evict, such as the
+    first messages of the conversation with the option `keep_first`."""
     counted: int
-    """The number of items that count toward a strategy's `limit`: all except the pinned prefix
-    (system and pinned messages), the units in `first` and the last user message."""
+    """The number of items that count toward the strategy's maximum number of messages. System and
+    pinned messages, the last user message, and messages that the strategy never evicts are
+    exempt."""
     kept: list[Unit] = []
-    """The units that the method `keep` has protected from eviction. They are also in `first`."""
+    """The groups of messages that were exempted from eviction by calling `keep`, such as the user's
+    task. They are also listed in `first`."""
     whole_calls: set[str] = set()
     """The ids of the tool calls whose results must not be truncated."""
 
     def keep(self, unit: Unit) -> None:
-        """Protect a unit from eviction, and stop counting it toward the strategy's `limit`."""
+        """Exempt a group of messages from eviction, and from the strategy's maximum number of
+        messages."""
         if unit.floor and (unit.in_prefix or unit.waiting or unit in (*self.newest, *self.first)):
             return
         self.counted -= len(unit.positions)
@@ -383,12 +392,10 @@ def _first_positions(items: Sequence[Item], keep_first: int) -> list[int]:
 
 
 def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
-    """Return the item position and part position of the newest summary that a provider wrote, or
-    None.
-
-    A summary of 0 tokens is ignored, because it is not sent to this model or a newer summary
-    replaces it.
-    """
+    """Find the newest summary that the provider's own compaction wrote, such as Claude's
+    `compaction` block. Returns (item position, part position), or None if there is none."""
+    # A summary of 0 tokens is ignored, because it is not sent to this model or a newer summary
+    # replaces it.
     for position in range(len(items) - 1, -1, -1):
         if not items[position].is_plain:
             for part, info in reversed(list(items[position].active_parts())):
@@ -398,12 +405,11 @@ def find_provider_summary(items: Sequence[Item]) -> tuple[int, int] | None:
 
 
 def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, Unit | None]:
-    """Set the `turn` of every unit. Returns the last turn's number and the unit of the last user
-    message, or of the last user-role summary if there is no user message.
-
-    A turn starts at a user message that contains more than tool results, and is not inside an
-    earlier unit.
-    """
+    """Number the turns of a window, each of which starts at a user message, and store the numbers
+    in `Unit.turn`. Returns the last turn's number, and the group of items with the last user
+    message."""
+    # A user message starts no turn if it contains only tool results, or lies inside an earlier
+    # unit. Without any user message, the last summary with the user role is returned instead.
     turn = 0
     reach = -1
     last_user: Unit | None = None
@@ -425,7 +431,8 @@ def _number_turns(items: Sequence[Item], unit_of: Sequence[Unit]) -> tuple[int, 
 
 
 def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
-    """Return the units that contain the newest message (the highest `to_seq`), in window order."""
+    """Return the groups of items that contain the message with the highest sequence number, in
+    window order."""
     newest_seq = max([item.to_seq for item in items if type(item) is not MarkerItem], default=-1)
     found: dict[int, Unit] = {}
     for position, item in enumerate(items):
@@ -435,11 +442,12 @@ def _newest_units(items: Sequence[Item], unit_of: Sequence[Unit]) -> list[Unit]:
 
 
 def discounted(items: Sequence[Item]) -> list[Item] | None:
-    """Return the items with a token count of 0 for everything before a provider's summary, which
-    the provider ignores. Returns None if no count changes.
+    """Set the token counts to 0 for the messages that the provider has summarized with its own
+    compaction, because the provider no longer reads them. Returns the new items, or None if no
+    count changes.
 
-    System and pinned messages keep their counts. So do tool calls that still wait for a result, or
-    whose result comes after the summary.
+    System and pinned messages keep their counts. So do tool calls that had no result yet when the
+    summary was written.
     """
     found = find_provider_summary(items)
     if found is None:

@@ -52,8 +52,8 @@ ReadItems = Callable[[int, int], list[Item]]
 
 
 class Totals(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The number, tokens and bytes of a run of window items. The `prefix_` fields count only the
-    items in the pinned prefix (system and pinned messages)."""
+    """The number, tokens and bytes of a run of window items. `prefix_count` and `prefix_tokens`
+    cover only the system and pinned messages among them."""
 
     count: int = 0
     tokens: int = 0
@@ -68,7 +68,8 @@ class UnloadedPrefix(NamedTuple):
 
     totals: Totals = Totals()
     held: Sequence[Item] = ()
-    """The items at the end of this prefix that are still in memory."""
+    """The items that could be dropped from memory but are still there. They are the last items of
+    this leading section of the window."""
     held_bytes: int = 0
     """The size of the JSON that the `held` items keep in memory."""
     read: ReadItems | None = None
@@ -88,23 +89,23 @@ class UnloadedPrefix(NamedTuple):
         return [*self.read(position, first_held), *self.held]
 
     def extended(self, items: Sequence[Item], totals: Totals) -> "UnloadedPrefix":
-        """Return the prefix with `items` appended. `totals` are the totals of the whole new
-        prefix."""
+        """Return a copy with `items` appended and kept in memory. `totals` must cover both the old
+        and the new items."""
         return UnloadedPrefix(
             totals, [*self.held, *items], self.held_bytes + text_bytes(items), self.read
         )
 
     def released(self, count: int, read: ReadItems) -> "UnloadedPrefix":
-        """Return the prefix with its first `count` items dropped from memory. `read` must be able
-        to read those items again."""
+        """Return a copy that no longer keeps the window's first `count` items in memory. `read` is
+        the function that reads them from the database when they are needed."""
         if count <= self.unread_count:
             return self
         held = self.items_from(count)
         return UnloadedPrefix(self.totals, held, text_bytes(held), read)
 
     def with_first(self, items: Sequence[Item]) -> "UnloadedPrefix":
-        """Return the prefix with all its items in memory. `items` must begin with the items that
-        are not in memory now."""
+        """Return a copy that has all its items in memory again. The missing items are taken from
+        the start of `items`."""
         first = items[: self.unread_count]
         size = self.held_bytes + text_bytes(first)
         return UnloadedPrefix(self.totals, [*first, *self.held], size, self.read)
@@ -114,12 +115,13 @@ ALL_LOADED = UnloadedPrefix()
 
 
 def open_end(items: Sequence[Item], sealed_count: int) -> Totals:
-    """Return the totals of the items at the end of a window that an append may still affect.
+    """Return the count, tokens and bytes of the items at the end of a window that an append may
+    still affect, such as tool calls that wait for a result.
 
-    These include all items from position `sealed_count` on, tool calls that wait for a result, and
-    reasoning that waits for its message. The run is extended backward until it separates no items
-    that belong together.
+    All items from position `sealed_count` on are included in any case.
     """
+    # Reasoning that waits for its message may be affected too. The run is extended backward until
+    # it separates no items that belong together.
     links = link(items)
     pending_reasoning = {item for item, _ in links.pending_reasoning.values()}
     start = sealed_count
@@ -160,89 +162,96 @@ class Window:
     """The messages and other items that are sent to a model, in order, with running totals."""
 
     recent: list[Item] = field(default_factory=list)
-    """The items that appends work on: all items after the `unloaded` prefix."""
+    """The items at the end of the window, which are always in memory. Any earlier items are in
+    `unloaded`."""
     unloaded: UnloadedPrefix = ALL_LOADED
     """The first items of the window, which appends no longer need and which may not be in
     memory."""
     tokens: int = 0
     prefix_tokens: int = 0
-    """The tokens of the pinned prefix: the system and pinned messages, which compaction never
-    removes (W3). This field and `prefix_count` are up to date only after `settle`."""
+    """The tokens of the system and pinned messages, which compaction never removes (W3). After an
+    append, call `settle` before reading this field or `prefix_count`."""
     prefix_count: int = 0
     open_calls: OpenCalls = field(default_factory=dict)
-    """The tool calls in `recent` that have no result. Unloaded calls are not tracked, because each
-    has a result or a placeholder result."""
+    """The tool calls that have no result, by call id. Only the items in `recent`, the end of the
+    window that is always in memory, are covered."""
     waiting: int = 0
     """The number of tool calls that have neither a result nor a placeholder result."""
     calls: int = 0
-    """The `OpenCall.number` for the next tool call."""
+    """A counter that numbers the window's tool calls in order. Its value is the number for the next
+    call."""
     pending_reasoning: dict[str, tuple[Item, UnitTotals]] = field(default_factory=dict)
-    """The reasoning items that no message of the same role has followed yet, by role."""
+    """The messages that contain only reasoning, and still wait for the answer or tool call that the
+    reasoning leads to. Maps the role to that message and the totals of its group."""
     reasoning_roles: set[str] = field(default_factory=set)
     """The roles of the messages that contain only reasoning. The set may still include the roles of
     removed messages."""
     is_stale: bool = False
-    """Whether `settle` must compute the totals again."""
+    """Whether an append has left the window's token totals out of date. `settle` computes them
+    again."""
     is_discount_due: bool = False
-    """Whether a provider's summary was appended, and the messages that it replaces may still count
-    toward `tokens`. The next call of `compact` sets their counts to 0."""
+    """Whether a summary from the provider's own compaction was just appended. The provider ignores
+    the messages before that summary, so the next `compact` must set their token counts to 0."""
     stable_seq: int = 0
-    """The newest sequence number at the time of the last rewrite (a change other than an append).
-    If there was no rewrite, the newest sequence number after the first append."""
+    """The sequence number of the newest message when the window was last compacted or otherwise
+    edited. If that never happened, it is the newest sequence number after the first append."""
     stable_count: int = 0
-    """The number of items at the start of the window that stay unchanged until the next rewrite,
-    such as a compaction. `mark_stable` sets it."""
+    """The number of items at the start of the window that stay unchanged until the window is next
+    compacted or edited, so that a provider can cache them."""
     rewritten_version: int = 0
-    """The context's version after the last rewrite (a change other than an append), or 0 if there
-    was none."""
+    """The conversation's version number after the last change to the window other than an append,
+    such as a compaction. 0 if there was no such change."""
     rewrites: tuple[Rewrite, ...] = ()
-    """The points at which compactions and other rewrites have changed what the model reads."""
+    """The past changes to earlier messages of the window, such as compactions. They show which of
+    Claude's thinking blocks are no longer valid, because the text before them has changed."""
     forced: bool = False
-    """Whether the last rewrite was forced: the strategy leaves compaction to a client or a
-    compactor, but the window exceeded its budget or another hard limit (W1)."""
+    """Whether the last change was an emergency eviction: the window exceeded a hard limit before
+    the client or the summarizer that is responsible for compacting it had done so (W1)."""
     size_bytes: int = 0
-    """The size of all items' JSON, plus a share of their stored files."""
+    """The size that counts toward the window's byte limit: the JSON of all items, plus a fraction
+    of the size of their attached files."""
     stable_digest: bytes = b""
-    """The cached result of `prefix_hash`. Empty until it is computed, and again after a rewrite."""
+    """The cached SHA-256 of the first `stable_count` items. Empty until `prefix_hash` computes it,
+    and again after the window is compacted or edited."""
     extents: list[Extent] | None = None
-    """The window's compact stored form after the context's last command, or None if it has not been
-    computed."""
+    """The window in its compact database form, cached after the last write to the conversation.
+    None if it has not been computed."""
     closed_count: int = 0
-    """The number of leading items that are known to be closed, which means that no later item is or
-    can be paired with them. It includes the unloaded items."""
+    """The number of items at the start of the window that appends no longer need, because no later
+    tool result or answer belongs to them. The true number may be higher."""
     stored_count: int = 0
-    """The number of leading items that can be read from the database."""
+    """The number of items at the start of the window that are already saved in the database, and
+    can be read from there."""
     has_evictable: bool = False
-    """Whether the first `closed_count` items are known to include messages that may be evicted.
-    This caches a check in `needs_compaction`, for strategies that protect no additional
-    messages."""
+    """Whether the window is known to contain an old message that compaction could evict. This is a
+    cache for `needs_compaction`, and False may only mean that it has not checked yet."""
     original_bytes: int = 0
-    """An estimate of the unedited JSON that the edited items in `recent` keep in memory, in
-    bytes."""
+    """The approximate memory in bytes that edited messages use to keep their original JSON. Only
+    the items in `recent` are counted."""
 
     @property
     def items(self) -> list[Item]:
-        """All items of the window. Reading this property loads any unloaded items, which changes
-        the window. Another thread must not use it while items may be unloaded."""
+        """All items of the window. Items that were dropped from memory are first read back from the
+        database, so this property may modify the window and is not thread-safe."""
         self._load_prefix()
         return self.recent
 
     @property
     def count(self) -> int:
-        """The number of items, including the unloaded items."""
+        """The number of items in the window, including those that are not in memory."""
         return self.unloaded.totals.count + len(self.recent)
 
     def items_from(self, position: int) -> list[Item]:
-        """Return the items from `position` on, as a new list. Unloaded items are read only if they
-        are in that range, and the window does not keep them in memory."""
+        """Return the items from `position` on, as a new list. Items that are not in memory are read
+        from the database, but not cached."""
         unloaded = self.unloaded.totals.count
         if position >= unloaded:
             return self.recent[position - unloaded :]
         return self.unloaded.items_from(position) + self.recent
 
     def newest_first(self) -> Iterator[Item]:
-        """Yield the items from last to first. Unloaded items are read in growing batches, so
-        stopping early avoids most reads."""
+        """Yield the items from last to first. Items that are not in memory are read from the
+        database in growing batches, so stopping early avoids most reads."""
         stop, step = self.count, 8
         while stop:
             start = max(0, stop - step)
@@ -258,14 +267,14 @@ class Window:
     # --- joining ------------------------------------------------------------------------------
 
     def join(self, item: Item) -> tuple[int, ...]:
-        """Append an item, unless it contains nothing that a model would read.
+        """Add an item to the window, normally at its end. An item with no content for a model is
+        ignored.
 
-        There are two exceptions. A late tool result replaces its placeholder instead. An answer
-        that was overtaken by a new question is inserted before that question (see
-        `MessageItem.precedes`).
+        A late tool result is placed next to its call instead. An answer that was still being
+        written when the next user message arrived is placed before that message.
 
-        Returns the sequence numbers of the calls that got a late result, and of such an answer. If
-        the result is not empty, the window has changed before its end.
+        Returns the sequence numbers of those calls and answers. An empty result means that no
+        earlier item has moved or changed.
         """
         precedes = item.precedes if type(item) is MessageItem else 0
         if precedes and (position := self.question_position(precedes)) is not None:
@@ -281,8 +290,8 @@ class Window:
         return ()
 
     def question_position(self, seq: int) -> int | None:
-        """Return the position of the first user question with a sequence number of at least `seq`,
-        or None. Loads any unloaded items."""
+        """Return the window position of the first user question with a sequence number of at least
+        `seq`, or None. This loads the whole window into memory."""
         found = (at for at, item in enumerate(self.items) if item.seq >= seq and item.is_question())
         return next(found, None)
 
@@ -307,8 +316,9 @@ class Window:
             self.prefix_count += 1
 
     def _push_linked(self, item: Item, linked_totals: Iterable[UnitTotals]) -> UnitTotals:
-        """Append an item, and merge it into one unit with the units of `linked_totals`. Returns the
-        totals of the merged unit."""
+        """Append an item that must stay together with earlier messages, such as the result of their
+        tool call. `linked_totals` are the running totals of those messages' groups. Returns the
+        totals of the merged group."""
         self.recent.append(item)
         self.tokens += item.tokens
         self.size_bytes += len(item.body) + item.file_weight
@@ -345,13 +355,13 @@ class Window:
         return ()
 
     def _join_linked(self, item: Item) -> tuple[int, ...]:
-        """Append an item that contains tool calls, tool results or reasoning, part by part.
-
-        A result is paired with the latest earlier call that has the same id and no result. The
-        result stays in the item if that call is still waiting, and otherwise replaces the call's
-        placeholder result. If all calls with the id have results, the new result replaces the last
-        of them. A result without a call is dropped. Returns the same as `join`.
-        """
+        """Add an item that contains tool calls, tool results or reasoning, and pair each result
+        with its call. Returns the sequence numbers of the calls whose earlier result or placeholder
+        was replaced."""
+        # A result is paired with the latest earlier call that has the same id and no result. The
+        # result stays in the item if that call is still waiting, and otherwise replaces the call's
+        # placeholder result. If all calls with the id have results, the new result replaces the
+        # last of them. A result without a call is dropped.
         if item.is_blank():
             return ()
         removed_parts: list[int] = []
@@ -396,8 +406,8 @@ class Window:
         return (*seqs, *[call.item.seq for _, call in late])
 
     def _may_repeat(self, item: Item) -> bool:
-        """Whether the item may contain a tool result for which there is no unanswered call. False
-        positives are possible."""
+        """Whether the item may contain a tool result whose call is missing or was already answered.
+        False positives are possible."""
         free: dict[str, int] = {}
         for _, part in item.active_parts():
             kind = part.kind
@@ -550,16 +560,17 @@ class Window:
         self.retotal()
 
     def insert_recent(self, items: list[Item]) -> None:
-        """Replace all items by a list that differs only among the items of the current append.
-        Unlike `replace_items`, this keeps what is known about the earlier items."""
+        """Replace the window's items with `items`, which may differ from them only among the newly
+        appended items. Unlike `replace_items`, this does not forget which earlier items are already
+        saved in the database."""
         self.recent, self.unloaded = items, ALL_LOADED
         self.retotal()
 
     def drop(self, gone: Set[int], tokens: int) -> None:
         """Evict the items at the positions `gone`, which cost `tokens` in total.
 
-        The items must form whole units, so that no tool call is separated from its result. They
-        must not be in the pinned prefix (system and pinned messages), or wait for a tool result.
+        The caller must not separate a tool call from its result or its reasoning. It must not evict
+        system or pinned messages, or a call that still waits for its result.
         """
         items = self.items
         if self.open_calls or self.pending_reasoning:
@@ -588,19 +599,19 @@ class Window:
     # --- the stable prefix --------------------------------------------------------------------
 
     def mark_stable(self, seq: int, open_seq: int = 0) -> None:
-        """Mark the current items as the stable prefix, which stays unchanged until the next
-        rewrite, such as a compaction.
+        """Record that the current items will stay unchanged until the window is next compacted or
+        edited, so that a provider can cache them.
 
-        `seq` is the newest sequence number in the history. If `open_seq` is not 0, the prefix ends
-        before that message, which is still being streamed.
+        `seq` is the newest sequence number in the history. `open_seq` is that of a message which is
+        still being streamed, or 0. That message and all later items are excluded.
         """
         self.stable_seq = seq
         self.stable_count = self.count_before(open_seq) if open_seq else self.count
         self.stable_digest = b""
 
     def prefix_hash(self) -> bytes:
-        """Return the SHA-256 of the stable prefix (see `mark_stable`). It covers the JSON of each
-        item, followed by a newline."""
+        """Return the SHA-256 of the window's first `stable_count` items, which stay unchanged until
+        the next compaction or edit. It covers the JSON of each item, followed by a newline."""
         if not self.stable_digest:
             digest = sha256()
             for item in self.items[: self.stable_count]:
@@ -610,17 +621,18 @@ class Window:
         return self.stable_digest
 
     def count_before(self, seq: int) -> int:
-        """Return the number of items before message `seq`, which is being streamed or has just
-        ended. Placeholder results directly before the message are not counted, because its arrival
-        added them."""
+        """Return the number of items before the streamed message with sequence number `seq`.
+        Placeholders for missing tool results directly before that message are not counted."""
+        # The message is still being streamed, or has just ended. Its arrival added the
+        # placeholders.
         items = enumerate(self.items_from(self.closed_count), self.closed_count)
         count = next((position for position, item in items if item.is_message(seq)), None)
         return self.count if count is None else self._before_markers(count)
 
     def sealed_count(self, open_seq: int) -> int:
-        """Return the number of leading items that streaming cannot change. These are the items
-        before the streaming message `open_seq` (0 for none), except for trailing placeholder
-        results."""
+        """Return the number of items at the start of the window that streaming cannot change.
+        `open_seq` is the sequence number of the message that is being streamed, or 0 for none."""
+        # These are the items before that message, except for trailing placeholder results.
         return self._before_markers(self.count_before(open_seq) if open_seq else self.count)
 
     def _before_markers(self, count: int) -> int:
@@ -632,13 +644,13 @@ class Window:
     # --- unloading ----------------------------------------------------------------------------
 
     def closed_totals(self, open_seq: int) -> Totals:
-        """Return the totals of the longest run of leading items that appends and streaming no
-        longer affect, and update `closed_count`. `open_seq` is the message that is being streamed,
-        or 0.
+        """Return the count, tokens and bytes of the items at the start of the window that appends
+        and streaming can no longer affect, and store their number in `closed_count`.
 
-        The result depends only on the items. Items that were closed at the last call are not
-        examined again.
+        `open_seq` is the sequence number of the message that is being streamed, or 0 for none.
         """
+        # The result depends only on the items. Items that were closed at the last call are not
+        # examined again.
         end, sealed = Totals(), self.sealed_count(open_seq)
         if self.waiting or self.pending_reasoning or sealed < self.count:
             end = open_end(self.items_from(self.closed_count), sealed - self.closed_count)
@@ -652,8 +664,9 @@ class Window:
         )
 
     def unload_closed(self, open_seq: int) -> None:
-        """Move the leading items that appends no longer need (see `closed_totals`) from `recent` to
-        `unloaded`. They stay in memory until `release` is called."""
+        """Set aside the items at the start of the window that appends no longer need, so that
+        `release` can later free their memory. `open_seq` is the sequence number of the message that
+        is being streamed, or 0."""
         totals = self.closed_totals(open_seq)
         if more := totals.count - self.unloaded.totals.count:
             self.unloaded = self.unloaded.extended(self.recent[:more], totals)
@@ -661,15 +674,15 @@ class Window:
             self.retotal()
 
     def release(self, read: ReadItems) -> None:
-        """Free the memory of the unloaded items that are already in the database. `read` is used to
-        read them again."""
+        """Free the memory of the old items that `unload_closed` has set aside, as far as they are
+        saved in the database. `read` is the function that reads them back when they are needed."""
         self.unloaded = self.unloaded.released(
             min(self.stored_count, self.unloaded.totals.count), read
         )
 
     def with_recent(self, items: Iterable[Item]) -> "Window":
-        """Return a new window that consists of this window's unloaded items, followed by `items`.
-        Call `unload_closed` directly before."""
+        """Return a new window that shares this window's old items, followed by `items` in place of
+        `recent`. Call `unload_closed` directly before, to set the old items aside."""
         stored_count = min(self.stored_count, self.unloaded.totals.count)
         window = replace(self, recent=list(items), stored_count=stored_count)
         window.retotal()
@@ -707,11 +720,12 @@ def joined(items: Iterable[Item]) -> Window:
 def _find_replacements(
     earlier_items: Sequence[Item], item: MessageItem
 ) -> tuple[list[int], dict[int, PlacedResult]]:
-    """Match the tool results of a new `item` with earlier results of the same calls.
+    """Find the tool results in a new message, `item`, that replace earlier results of the same
+    calls.
 
-    Returns the positions of the item's parts to drop, which are results without a call and results
-    that the item itself supersedes. Also returns, by part position, the result in `earlier_items`
-    that each of the item's parts replaces.
+    Returns two values. The first lists the positions of the parts to drop from `item`, because they
+    have no call or are superseded within `item`. The second maps a part's position to the location
+    of the result in `earlier_items` that it replaces.
     """
     item_position = len(earlier_items)
     links = link([*earlier_items, item])
@@ -733,9 +747,10 @@ def _find_replacements(
 
 
 def _is_replaceable(item: Item, part: int) -> bool:
-    """Whether a later result of the same tool call replaces the result in this part. If the result
-    is pinned, has the state `running`, or is in a summary or an AI SDK tool part, both results are
-    kept."""
+    """Whether the tool result at position `part` of the item is replaced when another result for
+    the same call arrives. Otherwise both results are kept."""
+    # Both are kept if the first is pinned, has the state `running`, or is in a summary or an AI SDK
+    # tool part.
     info = item.parts[part]
     return type(item) is MessageItem and not item.pinned and info.kind == RESULT and info.ended
 
@@ -771,6 +786,7 @@ def _without(item: Item, removed_parts: list[int]) -> Item | None:
 
 
 def _ends_waiting(item: Item) -> bool:
-    """Whether appending this item shows that the outstanding tool results will not arrive. Any item
-    does, except a system message, an item with tool calls or results, and reasoning alone."""
+    """Whether appending this item means that the conversation has moved on, so that outstanding
+    tool results are no longer expected. False for system messages, tool calls, tool results and
+    pure reasoning."""
     return item.role not in SYSTEM_ROLES and not item.has_links() and not item.is_reasoning_alone()
