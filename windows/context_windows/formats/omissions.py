@@ -1,9 +1,10 @@
 """Collects the entries of `omitted`, the report of how a request differs from the stored messages.
 
-A message is either sent unchanged, or `Omissions` reports why not. If a message arrived in the
-request's format, its pieces (its parsed parts) refer to the client's message as their `original`. A
-dialect copies such a piece from the original, including unknown fields, unless `Omissions.has` the
-piece. So a step that changes a piece must report the change, or the change is not sent.
+Every message is either sent unchanged, or has an entry that explains what was changed.
+
+The report also affects the request. If a client sent a message in the request's format, its parts
+are copied from what the client sent, unless `Omissions.add` was called for them. So code that
+changes a part must report the change, or the change is not sent.
 """
 
 from collections.abc import Collection, Sequence
@@ -52,8 +53,11 @@ class Reason(NamedTuple):
 
 
 Entry = tuple[int | None, int | None, OmissionCode, str, str]
-"""An entry of `omitted`: the message's sequence number, the part's index, the code, the
-explanation, and the name of the affected setting ("" for a stored message)."""
+"""One entry of `omitted`, the report of changes to a request, as `(seq, part, code, why, setting)`.
+
+`seq` is the message's sequence number, `part` the index of the affected part, and `why` an
+explanation. `setting` is "tools" or "instructions" if the entry concerns that setting, else "".
+"""
 
 AS_USER = "system text sent as a user's"
 NAMES_CHARS_MAX = 200
@@ -73,13 +77,17 @@ class Omissions:
         self._parts: set[tuple[int, int, bool]] = set()
 
     def add(self, piece: Piece, code: OmissionCode, why: str) -> None:
-        """Report that a piece of a message was dropped, or that its content was changed."""
+        """Report that one part of a message was dropped, or that its content was changed.
+
+        The part then counts as changed, so the client's version of it is not copied into the
+        request.
+        """
         self._parts.add((id(piece.message["parts"]), piece.position, piece.kind == RESULT))
         self.add_message(piece.message, code, why, piece.position)
 
     def add_dropped(self, piece: Piece, why: str) -> None:
-        """Report that a piece was dropped because the request cannot contain it. The piece's kind
-        determines the code."""
+        """Report that one part of a message was dropped because the request cannot contain it. The
+        entry's code shows whether the part was a file, reasoning or other content."""
         if piece.kind == MEDIA:
             self.add(piece, "media_unsupported", why)
         else:
@@ -89,8 +97,10 @@ class Omissions:
         self, message: Message, code: OmissionCode, why: str, part: int | None = None
     ) -> None:
         """Report a change to a message, or to its part at index `part`, such as a new role,
-        position or id. Unlike `add`, this does not stop a dialect from copying the original
-        content."""
+        position or id.
+
+        Unlike `add`, this only adds an entry to the report, and does not affect what is sent.
+        """
         self._entries[message["seq"], part, code, why, message.get("setting", "")] = None
 
     def add_tool(self, position: int, code: OmissionCode, why: str) -> None:
@@ -98,12 +108,10 @@ class Omissions:
         self._entries[None, position, code, why, "tools"] = None
 
     def add_joined(self, pieces: Sequence[Piece]) -> None:
-        """Report that several stored messages were merged. `pieces` is the merged message's
-        content.
-
-        Nothing is reported if the merge only reflects a difference between formats, as when one
-        format keeps all tool results in one message and another has a message for each.
-        """
+        """Report that several stored messages were merged into one message of the request. `pieces`
+        is the content of the merged message."""
+        # A merge that only reflects a difference between formats is not reported. For example, one
+        # format keeps all tool results in one message, and another has a message for each.
         if len(pieces) < 2 or are_of_one_message(pieces):
             return
         speakers = {id(piece.message) for piece in pieces if piece.kind in (TEXT, MEDIA)}
@@ -112,8 +120,8 @@ class Omissions:
                 self.add_message(piece.message, "joined", "joined with a neighbour")
 
     def add_lost_fields(self, message: Message, pieces: Sequence[Piece], format: str) -> None:
-        """Report the fields that a message loses when it is converted to `format`, instead of being
-        copied from the client's original."""
+        """Report the fields that a message loses when it is converted to `format`, such as fields
+        that the app added. `pieces` are the message's parsed parts."""
         lost = unknown_fields(message)
         if "name" in lost and _keeps_name(pieces, format):
             del lost["name"]
@@ -130,7 +138,8 @@ class Omissions:
             self.add_message(message, "field_dropped", f"fields left out: {names}")
 
     def has(self, piece: Piece) -> bool:
-        """Whether `add` has reported this piece, or any content inside it."""
+        """Whether a part of a message, or any content inside that part, was reported as dropped or
+        changed by a call of `add`."""
         if not self._parts:
             return False
         key = (id(piece.message["parts"]), piece.position)
@@ -139,8 +148,8 @@ class Omissions:
         )
 
     def is_as_it_came(self, piece: Piece) -> bool:
-        """Whether the piece is unchanged, so that a dialect can copy it from the client's
-        original."""
+        """Whether a part of a message can be copied into the request as the client sent it. That
+        requires that the part arrived in the request's format, and has not been changed since."""
         if piece.original is None or self.has(piece):
             return False
         if piece.kind == TEXT and piece.part.get("text") != piece.text:
@@ -179,6 +188,7 @@ _KEPT = {
     "openai-responses": ("detail",),
     "ai-sdk-model": OPTIONS,
 }
-"""For each format, the extra fields that it keeps when it converts a part from another format."""
+"""Maps each format to the optional fields of a message part that survive a conversion into that
+format, and so are not reported as lost."""
 
 _NEVER_LOST = TRANSLATED | {"name"}

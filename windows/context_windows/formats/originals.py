@@ -1,11 +1,11 @@
-"""Rebuilds the original of a stored message: the message exactly as the client sent it.
+"""Rebuilds a stored message exactly as the client sent it.
 
-The stored parts contain nearly all of the original. The message's `source` field holds the rest:
-the format, the client's style of writing it (see the dialect's `detect_style`), and the difference
-between the original and the message that the parts alone would produce.
+The store keeps a message as a list of parts, which contain nearly all that the client sent. The
+message's `source` field holds the rest: the name of the format, a label for the way it was written
+(such as "list" for list content), and a patch for any remaining differences.
 
-Invariant: applying the difference never restores content that compaction has removed from a part.
-The difference still applies to the other parts.
+Invariant: applying the patch never restores content that compaction has removed from a part. The
+patch still applies to the other parts.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -18,7 +18,8 @@ from context_windows.messages.file_stubs import by_digests
 from context_windows.messages.shapes import Message
 
 Rebuild = Callable[[Message, str | None], dict[str, Any]]
-"""A dialect's `build_message`, which builds an SDK's message from stored parts and a style."""
+"""A function that converts a stored message back into an SDK's message. Its second argument is a
+label for the way the client wrote the message, such as "list" for list content."""
 
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
@@ -26,8 +27,12 @@ _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 def build_source(
     format: str, style: str | None, original: dict[str, Any], rebuilt: dict[str, Any]
 ) -> dict[str, Any]:
-    """Return the `source` field that `rebuild_original` needs to reproduce `original`. `rebuilt` is
-    the message that the stored parts alone produce."""
+    """Return the `source` field to store with a message, so that the client's version, `original`,
+    can be reproduced exactly.
+
+    `rebuilt` is the result of converting the stored parts back into `format`. The field records the
+    format, the style, and how `original` differs from `rebuilt`.
+    """
     source: dict[str, Any] = {"format": format}
     if style is not None:
         source["style"] = style
@@ -37,8 +42,8 @@ def build_source(
 
 
 def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
-    """Rebuild the message that the client sent, from its stored parts and its `source`. If
-    compaction has changed the parts, the result contains those changes."""
+    """Rebuild a stored message as the client sent it. `rebuild` converts the stored parts into the
+    client's format. If compaction has changed the parts, the result contains those changes."""
     source = message["source"]
     rebuilt = rebuild(message, source.get("style"))
     has_difference = len(source) != (2 if "style" in source else 1)
@@ -46,8 +51,12 @@ def rebuild_original(message: Message, rebuild: Rebuild) -> dict[str, Any]:
 
 
 def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tuple[str, Any]]:
-    """Return the fields, at any depth, that a message's `source` adds to those that its parts
-    produce. Does not search inside objects whose field name is in `skipped`."""
+    """Return the names and values of the fields that the client sent, but that the message's stored
+    parts do not contain.
+
+    `difference` is the message's `source` field, which records such fields. Nested objects are
+    searched too, except those whose field name is in `skipped`.
+    """
     found: list[tuple[str, Any]] = []
     if "members" in difference:
         replaced = difference.get("was", ())
@@ -66,8 +75,12 @@ def added_fields(difference: dict[str, Any], skipped: Container[str]) -> list[tu
 def with_source_metadata(
     difference: dict[str, Any], metadata: Any, is_added: bool
 ) -> dict[str, Any]:
-    """Return a message's `source` with its `metadata` field replaced, also inside LangChain's
-    `data`. If there is no such field, one is added only if `is_added` is true."""
+    """Replace the `metadata` that a message has when it is returned in its client's format.
+
+    `difference` is the message's `source` field, which records the client's extra fields; the
+    result is the updated `source`. A message without `metadata` gets it only if `is_added` is true.
+    """
+    # LangChain nests a message's fields in `data`, so the metadata may be there.
     fields, inside = difference.get("members", {}), difference.get("inside", {})
     if is_added or "metadata" in fields:
         return {**difference, "members": {**fields, "metadata": metadata}}
@@ -131,8 +144,9 @@ def _apply_difference(rebuilt: dict[str, Any], difference: dict[str, Any]) -> di
 def _applicable_changes(
     rebuilt: dict[str, Any], difference: dict[str, Any]
 ) -> tuple[Sequence[str], dict[str, Any]]:
-    """Return the fields to remove and the fields to set, without the changes that would undo a
-    compaction. A value whose checksum differs from the recorded one has been compacted."""
+    """Return the names to remove from `rebuilt` and the fields to set in it, to restore the message
+    that the client sent. Changes that would bring back compacted content are left out."""
+    # A value whose checksum differs from the recorded one has been compacted.
     absent, fields = difference.get("absent", ()), difference.get("members", {})
     checksums = difference["was"]
     edited = [name for name in checksums if checksum(rebuilt.get(name)) != checksums[name]]
@@ -144,8 +158,9 @@ def _applicable_changes(
 
 
 def _element_difference(rebuilt: dict[str, Any], original: dict[str, Any]) -> list[Any]:
-    """Describe one object in a list by its `_key`, a checksum of its field names, and its
-    difference from the original."""
+    """Record how one object of a list differs from the client's version, as
+    `[key, names, difference]`. `key` and `names` are checksums by which the object is recognized
+    later."""
     return [_key(rebuilt), checksum(sorted(rebuilt)), _difference(rebuilt, original)]
 
 

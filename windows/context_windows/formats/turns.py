@@ -1,13 +1,12 @@
-"""Turns, the intermediate form between stored messages and a request, and helpers to write them.
+"""Defines turns, the intermediate form between stored messages and a request. A turn is consecutive
+content from one speaker, together with the results of its tool calls.
 
-`grouping` builds the turns, in which each tool call holds its results. The dialects write them.
+To avoid writing a growing window again and again, the window is split between two messages, and the
+output for the earlier side is reused. The split point is called a boundary, and the messages before
+it are called finalized.
 
-A window can be split at a boundary between two messages, so that each side is written separately.
-The messages before the boundary are then finalized: their output is reused as the window grows. A
-`Boundary` records the few facts about them that later messages depend on.
-
-Invariant: a step that would change any output before the boundary raises `CrossesBoundary`. So
-`find_boundaries` only has to guess well: a bad guess costs time, but never gives a wrong request.
+Invariant: a step that would change any output before the boundary raises `CrossesBoundary`. So a
+badly chosen boundary costs time, but never gives a wrong request.
 """
 
 from array import array
@@ -46,9 +45,10 @@ class Turn(msgspec.Struct, gc=False):
     speaker: str
     message: Message
     """The stored message with which the turn begins."""
+    # In a page of history, a tool result whose call is on another page gets a turn without pieces,
+    # and `calls` holds a placeholder call.
     pieces: list[Piece]
-    """The turn's content, in order. When a history is written for display, a tool result whose call
-    is on another page gets a turn without pieces, and `calls` holds a placeholder call."""
+    """The turn's content, in order: its texts, files, reasoning and tool calls."""
     calls: list[Piece] = []
     """The tool calls among the turn's `pieces`."""
     results: list[Piece] = []
@@ -56,16 +56,20 @@ class Turn(msgspec.Struct, gc=False):
 
 
 class GroupedTurns(msgspec.Struct):
-    """Messages grouped into turns, ready for a dialect to write them in its format."""
+    """Messages grouped into turns (consecutive content from one speaker), ready to be written in an
+    SDK's format."""
 
     turns: list[Turn]
+    # The fields `role`, `names` and `of_dialect` still describe the position before `turns`. The
+    # dialect advances them.
     boundary: "Boundary"
-    """The state carried over from earlier messages. The fields that dialects own (`role`, `names`
-    and `of_dialect`) still describe the position before `turns`; the dialect advances them."""
+    """The state that passes from one batch of messages to the next when a request is written
+    incrementally, such as the tool call ids used so far."""
     waiting: Sequence[Piece] = ()
     """The tool calls at the end of the window that have no result yet."""
     breakpoint_blocks: list["BreakpointBlock"] = []
-    """The request's blocks that have cache breakpoints, in order. The dialect fills this list."""
+    """The request's content blocks that have cache breakpoints, in order. The list is filled while
+    the turns are written, so that breakpoints over the provider's limit can be removed later."""
 
 
 def left_out(pieces: Sequence[Piece]) -> str:
@@ -100,7 +104,8 @@ _DATA = frozenset(
         *("annotations", "reasoning_details", "extra_content"),
     }
 )
-"""Fields that contain arbitrary data, in which a null is a real value and must be kept."""
+"""Names of the fields that contain arbitrary data, such as tool arguments. When nulls are removed
+from a message, those inside these fields are kept, because they are real values."""
 
 TRANSLATED = frozenset(
     {
@@ -126,8 +131,9 @@ OPTIONS = ("providerOptions", "providerMetadata", "callProviderMetadata", "extra
 
 
 def has_foreign_media(result: Piece, is_own: Callable[[Part], bool]) -> bool:
-    """Whether a tool result contains media in a foreign shape, such as MCP's. `is_own` recognises a
-    media item that has the shape of the request's format."""
+    """Whether a tool result contains an image or file that must be converted to the request's
+    format, such as an MCP image. `is_own` returns True for a media item that is in that format
+    already."""
     found = contents(result)
     if isinstance(found, str):
         return False
@@ -183,11 +189,12 @@ def unknown_fields(message: Message) -> dict[str, Any]:
 
 
 def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yield a message's unknown fields that a model may read, so that their tokens can be counted.
+    """Yield the extra fields of a message that a model may read, such as fields that the app added,
+    so that their tokens can be counted.
 
-    Each group of fields comes with the index of the part that is charged for it. Of the parts, only
-    text and tool calls are searched, because all others are counted in full anyway.
+    Each item is `(index, fields)`. The tokens of `fields` count toward the part at that index.
     """
+    # Only text and tool calls are searched, because all other parts are counted in full anyway.
     parts = message["parts"]
     found = [
         (
@@ -215,8 +222,8 @@ them."""
 
 
 def sole_original(pieces: Sequence[Piece]) -> dict[str, Any] | None:
-    """Return the client's original message if all pieces come from that one message, and it has the
-    request's format. Otherwise return None."""
+    """Return the message from which all `pieces` were parsed, as the client sent it. Returns None
+    if they come from several messages, or if the message was not sent in the request's format."""
     is_sole = len(pieces) == 1 or (pieces and are_of_one_message(pieces))
     return pieces[0].original if is_sole else None
 
@@ -229,19 +236,21 @@ def are_of_one_message(pieces: Sequence[Piece]) -> bool:
 
 
 class CrossesBoundary(Exception):
-    """Raised when a new message would change the output for messages that are already finalized."""
+    """Raised while a request is written incrementally, if a new message would change earlier output
+    that was meant to be reused. The caller must write again from an earlier message."""
 
 
 class ChangesWindow(CrossesBoundary):
-    """Raised when a new message may change the output for any earlier message. Retrying from an
-    earlier boundary does not help, so the whole window must be written again."""
+    """Raised while a request is written incrementally, if a new message may change any of the
+    earlier output. The whole window must then be written again from its start."""
 
 
 class Counts(msgspec.Struct, frozen=True, array_like=True):
-    """An immutable multiset of strings that stores an 8-byte hash for each occurrence.
+    """An immutable multiset of strings, used to count how often each tool call id or name occurs in
+    a window.
 
-    An ordinary set of a window's tool call ids would need ten times the memory, and would have to
-    be copied at each boundary.
+    It stores only an 8-byte hash for each occurrence, which needs a tenth of the memory of an
+    ordinary set and is cheaper to copy.
     """
 
     _buckets: tuple[bytes, ...] = ()
@@ -283,7 +292,7 @@ def _digest(name: str) -> bytes:
 
 
 class LastTurn(NamedTuple):
-    """The speaker of the last turn before a boundary, and whether that turn has tool calls."""
+    """Who spoke last in the messages written so far, and whether that turn has tool calls."""
 
     speaker: str = ""
     """The last turn's speaker; empty at the start of a window."""
@@ -291,45 +300,51 @@ class LastTurn(NamedTuple):
 
 
 class Boundary(msgspec.Struct, array_like=True):
-    """The facts about already written messages that are needed to write the messages after them.
+    """The facts about already written messages that are needed to write the messages after them,
+    such as the last speaker and the tool call ids in use.
 
-    Each run of the writer works on a shallow copy, and advances it past the messages that it
-    writes. So the values of the fields must be replaced, never mutated.
+    Instances are copied shallowly, so the values of the fields must be replaced, never mutated.
     """
 
     has_begun: bool = False
-    """Whether the user or the model has spoken. True at every boundary but the window's start."""
+    """Whether the messages so far include one from the user or the model, and not only system
+    text."""
     is_firm: bool = True
-    """Whether the messages can be finalized here. False if another message could still change how
-    the last ones are written."""
+    """Whether the output for the messages so far can be reused when more messages follow. False if
+    a further message could still change it, as when a tool call is waiting for its result."""
     newest_seq: int = 0
     """The highest sequence number among the messages so far."""
+    # A newer summary undoes the replacement of an unreadable one, so the window must then be
+    # written again.
     has_unread_summary: bool = False
-    """Whether a provider's summary was replaced because the model cannot read it. A newer summary
-    undoes that replacement, so the window must then be written again."""
+    """Whether the messages so far include a summary from a provider's own compaction that this
+    model cannot read, and that was therefore converted to text or dropped."""
     turn: LastTurn = LastTurn()
-    """The last turn before the boundary."""
+    """Who spoke last in the messages so far, and whether that turn has tool calls."""
     template_turn: LastTurn = LastTurn()
-    """The last turn before the boundary, after the turns were reshaped for a chat template."""
+    """Who spoke last so far, and whether with tool calls, after messages were merged or split to
+    suit an open model's chat template."""
     ends_with: str = ""
-    """The last speaker so far. `ProviderWindow.ends_with` lists the values."""
+    """Who spoke last, ignoring trailing system text: "user" (which includes tool results) or
+    "assistant". It is "system" if there is only system text, and "" if there are no messages."""
     calls: Counts = Counts()
-    """The ids of all tool calls so far, before any renaming."""
+    """The stored ids of all tool calls so far. The request may use other ids for the same calls."""
     unanswered_calls: Counts = Counts()
-    """The ids of the tool calls that have no result, before any renaming."""
+    """The stored ids of the tool calls so far that have no result."""
     running_calls: Mapping[str, tuple[str, str]] = {}
-    """The tool calls that are still running and accept further results. Maps each call's stored id
-    to the id and tool name in the request."""
+    """The tool calls whose result has `status: "running"`, so that more results may follow. Maps
+    each call's stored id to `(id, tool name)` as written in the request."""
     approvals: Counts = Counts()
     """The ids of the AI SDK's requests for approval of a tool call."""
     role: str = ""
-    """The role of the request's last message so far. Only the dialects that need it set it."""
+    """The role of the last message written to the request so far. It stays empty for formats that
+    do not need it."""
     names: Counts = Counts()
-    """Names or ids that the dialect has used and must not repeat, such as the ids of UI
-    messages."""
+    """The names or ids that are already used in the request and must not be repeated, such as
+    Bedrock's document names or the AI SDK's message ids."""
     of_dialect: Any = None
-    """Any other small state that the dialect needs, usually a tuple. After `Writer.restored`, a
-    tuple has become a list."""
+    """Extra state that one format's module keeps about the messages written so far, usually a small
+    tuple. A tuple becomes a list when the state is serialized and restored."""
 
     @property
     def size_bytes(self) -> int:
@@ -338,13 +353,14 @@ class Boundary(msgspec.Struct, array_like=True):
 
 
 def find_boundaries(messages: Sequence[Message], last: int) -> Iterator[int]:
-    """Yield up to three indexes in `[1, last]`, latest first, before which the messages can
-    probably be finalized.
+    """Yield up to three indexes at which to try splitting `messages`, so that the output for the
+    earlier messages can be reused as the window grows.
 
-    Most formats allow a boundary where the model starts or stops speaking. Some also allow one
-    between two messages of the same side. At least two messages must follow such a boundary,
-    because a tool call is merged with the text before it.
+    The indexes lie in `[1, last]`, highest first. They are guesses, which the caller must verify.
     """
+    # Most formats allow a split where the model starts or stops speaking. Some also allow one
+    # between two messages of the same side. At least two messages must follow such a split, because
+    # a tool call is merged with the text before it.
     newest = list(accumulate([message["seq"] or 0 for message in messages[:last]], max))
     changes, has_tried_run = 0, False
     for position in range(last, 0, -1):
@@ -373,8 +389,11 @@ def _is_result(message: Message) -> bool:
 # --- cache breakpoints --------------------------------------------------------------------------
 
 HELD_MESSAGES_MAX = 64
-"""A message with a cache breakpoint is not finalized until this many messages follow it, or until
-newer breakpoints have used up the limit."""
+"""How many messages at the end of a window are searched for cache breakpoints that the app set.
+
+Newer breakpoints may soon push such a breakpoint over the provider's limit, so its message is
+written again for each request instead of being reused.
+"""
 
 
 class BreakpointBlock(NamedTuple):
@@ -387,30 +406,31 @@ class BreakpointBlock(NamedTuple):
 
 
 class Room(NamedTuple):
-    """The number of cache breakpoints that are available to a request's messages."""
+    """The budget of cache breakpoints for a request's messages, and how much of it the already
+    written messages use."""
 
     total: int
-    """The provider's limit, minus the breakpoints in the tools, and minus those in the system
-    prompt once it is finalized."""
+    """The number of cache breakpoints that the messages may have: the provider's limit, minus the
+    breakpoints in the tool definitions and in the system prompt, once that is written."""
     least: int = 0
-    """The number of breakpoints that the finalized messages have kept."""
+    """The number of cache breakpoints that the already written messages contain."""
     most: int = CACHE_BREAKPOINTS_MAX
-    """The finalized messages stay valid while later messages leave them between `least` and `most`
-    breakpoints, inclusive. With more, a removed breakpoint would have to come back."""
+    """The highest number of cache breakpoints that can be free for the already written messages
+    without changing them. With more, a breakpoint that was removed would have to be put back."""
 
 
 def limit_breakpoints(
     room: Room, finalizing: Sequence[BreakpointBlock], rest: Sequence[BreakpointBlock]
 ) -> Room:
-    """Remove the cache breakpoints that exceed the provider's limit.
+    """Remove the cache breakpoints that exceed the provider's limit. Those in the system prompt are
+    kept first, and then the newest.
 
-    An app typically adds a breakpoint to its newest message in each turn, and these accumulate in
-    the history. A request keeps the system prompt's breakpoints first, and then the newest.
-
-    `finalizing` are the blocks that are being finalized, and `rest` the blocks after them. Returns
-    the `Room` after `finalizing`. Raises `ChangesWindow` if a block that was finalized earlier
-    would lose or regain its breakpoints.
+    `finalizing` are the blocks whose output later requests will reuse, and `rest` the blocks after
+    them. Returns the breakpoint budget after `finalizing`. Raises `ChangesWindow` if output that is
+    already being reused would have to change.
     """
+    # An app typically adds a breakpoint to its newest message in each turn, and these accumulate in
+    # the history.
     system = _keep_newest(
         [each for each in (*finalizing, *rest) if each.is_system], room.total
     ).least
@@ -423,8 +443,11 @@ def limit_breakpoints(
 
 
 def _keep_newest(blocks: Sequence[BreakpointBlock], total: int) -> Room:
-    """Keep the newest breakpoints, up to `total`, and remove the others. The result's `least` and
-    `most` are the range of limits for which the same breakpoints would be kept."""
+    """Keep the newest cache breakpoints in `blocks`, up to `total`, and remove the rest.
+
+    In the result, `least` is the number kept, and `most` is the highest limit that would have kept
+    the same breakpoints.
+    """
     kept, most = 0, CACHE_BREAKPOINTS_MAX
     for block in reversed(blocks):
         if kept + block.breakpoints <= total:
@@ -436,8 +459,11 @@ def _keep_newest(blocks: Sequence[BreakpointBlock], total: int) -> Room:
 
 
 def first_held(messages: Sequence[Message], room: Room) -> int:
-    """Return the index of the first message that must not be finalized yet, because newer cache
-    breakpoints may soon displace its breakpoint. Returns `len(messages)` if there is none."""
+    """Return the index of the first recent message whose cache breakpoint may soon be removed to
+    make room for newer ones, or `len(messages)` if there is none.
+
+    The output from that message onward may still change, so it must not be saved for reuse.
+    """
     first, breakpoints = len(messages), 0
     for position in reversed(range(len(messages))[-HELD_MESSAGES_MAX:]):
         if breakpoints >= room.total:

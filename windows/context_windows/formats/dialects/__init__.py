@@ -7,7 +7,7 @@ Every module has the same four functions:
 - `build_message(message, style)` converts the stored parts back into the SDK's message.
 - `build_body(grouped, rules, omitted)` writes a request, and reports every change in `omitted`.
 
-Requests are written incrementally. `build_body` receives only the turns after `grouped.boundary`;
-the messages before that boundary are finalized. A dialect that depends on earlier messages saves
-what it needs in the boundary, and raises `CrossesBoundary` if it would have to change one of them.
+Requests are written incrementally, so `build_body` may receive only the newest turns. It saves what
+it needs to know about earlier turns in `grouped.boundary`, and raises `CrossesBoundary` if it would
+have to change their output.
 """

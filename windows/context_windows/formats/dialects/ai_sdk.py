@@ -1,9 +1,10 @@
 """Parses and writes the AI SDK's UI messages, the format of `useChat`.
 
 Their parts are kept unchanged, even in a window, because the app converts them into model messages
-itself. A tool part contains both the call and its result, so replacing a result changes the part. A
-placeholder is sent with the state `output-error`, because no other state lets it pass validation
-against the tool's `outputSchema`.
+itself. A tool part contains both the call and its result.
+
+If a window replaces a result by a placeholder text, the part gets the state `output-error`. In any
+other state, the SDK would check that text against the tool's `outputSchema`, and reject it.
 
 Source: ai 7.1.5 (`ui/validate-ui-messages.ts`, `ui/convert-to-model-messages.ts`).
 """
@@ -85,8 +86,8 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 def _write_turns(
     grouped: GroupedTurns, rules: Rules, omitted: Omissions
 ) -> tuple[list[dict[str, Any]], list[Message]]:
-    """Return the UI messages for all turns, and for each of them the stored message on which its
-    later changes are reported."""
+    """Convert the turns into UI messages. Returns these messages, and a parallel list with the
+    stored message that each came from, for reporting changes."""
     # A UI message can span several turns. It is written at the position of its last turn.
     last_turns = {id(piece.message): turn for turn in grouped.turns for piece in turn.pieces}
     to_convert = _messages_to_convert(grouped)
@@ -120,10 +121,9 @@ def _with_users_before_calls(
     messages: list[dict[str, Any]], origins: list[Message], boundary: Boundary, omitted: Omissions
 ) -> list[dict[str, Any]]:
     """Insert a placeholder user message between an assistant's text and a following assistant
-    message with tool calls, for models that reject a call directly after text.
-
-    The two messages cannot be merged instead, because the app may continue the last one by its id.
-    """
+    message with tool calls, for models that reject a call directly after text."""
+    # The two messages cannot be merged instead, because the app may continue the last one by its
+    # id.
     separated: list[dict[str, Any]] = []
     is_after_text = bool(boundary.of_dialect)
     for message, origin in zip(messages, origins, strict=True):
@@ -143,8 +143,10 @@ def _has_call(parts: Iterable[Part]) -> bool:
 
 
 def _messages_to_convert(grouped: GroupedTurns) -> set[int]:
-    """Return the `id()` of each message that must be converted: messages in other formats, and UI
-    messages that contain only text and reasoning and share a turn with such a message."""
+    """Return the Python `id()` of each stored message that must be converted to a UI message,
+    instead of being sent as it is."""
+    # These are the messages in other formats, and the UI messages that contain only text and
+    # reasoning and share a turn with such a message.
     to_convert: set[int] = set()
     for turn in grouped.turns:
         ui_messages = []
@@ -191,11 +193,10 @@ def _is_ui_part(part: Part, came_as_ui_message: bool) -> bool:
 
 def shown_message(message: Message) -> dict[str, Any] | None:
     """Return a stored message as a UI message for display, including the files, data and sources
-    that a request to a model would drop.
-
-    Returns None if the message is not a UI message, contains only text and reasoning, or contains
-    tool calls, whose results may be in other messages.
-    """
+    that a request to a model would drop. Returns None if the message needs the ordinary
+    conversion."""
+    # The ordinary conversion handles other formats, messages with only text and reasoning, and tool
+    # calls, whose results may be in other messages.
     has_more_than_text = _is_ui_message(message) and not _is_text_or_reasoning(message)
     if not has_more_than_text or _has_call(message["parts"]):
         return None
@@ -212,10 +213,10 @@ def _adapted_messages(
     rules: Rules,
     omitted: Omissions,
 ) -> list[dict[str, Any]]:
-    """Write a stored UI message with only the parts that the model accepts.
+    """Write a stored UI message with only the parts that the model accepts. `pieces` maps
+    `id(part)` to the parsed form of that part.
 
-    Files in tool outputs move into a user message after their step, which can split the message
-    into several. `pieces` maps `id(part)` to the piece for that part.
+    Returns several messages if tool outputs contain files, which move into separate user messages.
     """
     parts: list[Part] = []
     files: dict[int, list[Part]] = {}  # Keyed by `id()` of the part that contained the files.
@@ -257,11 +258,10 @@ def _adapted_messages(
 
 def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
     """Return the files in a tool part's output as file parts, because the SDK would otherwise send
-    them to the model as text.
-
-    Plain base64 stays in the output, unless it has MCP's shape. The SDK's documentation uses plain
-    base64 for a tool's `toModelOutput`, which would mistake our replacement label for the file.
-    """
+    them to the model as text."""
+    # Plain base64 stays in the output, unless it has MCP's shape. The SDK's documentation uses
+    # plain base64 for a tool's `toModelOutput`, which would mistake our replacement label for the
+    # file.
     if call.kind != CALL or "output" not in part or is_hosted(call):
         return []
     media = [parse_media(each) for each in split_media(part["output"]).media]
@@ -274,12 +274,13 @@ def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
 def _with_files_after_steps(
     message: dict[str, Any], files: dict[int, list[Part]]
 ) -> list[dict[str, Any]]:
-    """Split a UI message after each step whose tool outputs had files, and insert a user message
-    with those files if all of the step's calls have finished.
+    """Split a UI message so that the files from its tool outputs can be sent in user messages. Each
+    such message follows the step (one model response) that called the tools.
 
-    `files` maps `id(part)` to that part's files. The message with the last step keeps the original
-    id, because the app may continue it.
+    `files` maps `id(part)` to the files from that tool part.
     """
+    # Files are sent only once all calls of their step have finished. The message with the last step
+    # keeps the original id, because the app may continue it.
     steps: list[list[Part]] = [[]]
     for part in message["parts"]:
         if part["type"] == "step-start" and any(id(each) in files for each in steps[-1]):
@@ -299,7 +300,8 @@ def _with_files_after_steps(
 
 
 def _with_calls_in_steps(parts: list[Part]) -> list[Part]:
-    """Merge each step that has no tool call into the next step, by removing the `step-start` part.
+    """Merge each step (one model response in a UI message) that has no tool call into the next
+    step, by removing the `step-start` part between them.
 
     The SDK turns every step into an assistant message, and some models reject a tool call that
     directly follows another assistant message.

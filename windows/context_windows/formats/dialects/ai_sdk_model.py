@@ -34,7 +34,8 @@ _CALL_FIELDS = ("providerExecuted", "providerOptions", "providerMetadata")
 _SDK_ONLY_PARTS = frozenset({"custom", "reasoning-file"})
 
 _PreparedMessage = tuple[str, list[Piece], list[Part]]
-"""A message that is being assembled: its role, the pieces it is written from, and its content."""
+"""A request message that is being assembled, as `(role, pieces, content)`. `pieces` is the parsed
+stored content from which `content` was written."""
 
 
 # A model message has the same `role` and `content` structure as a message of Anthropic's API.
@@ -84,8 +85,11 @@ def _joins(turn: Turn, rules: Rules) -> bool:
 
 
 def _join_with_previous(written: list[_PreparedMessage], turn: Turn, boundary: Boundary) -> None:
-    """Merge the last message, written from `turn`, into an assistant message directly before it.
-    Raises `CrossesBoundary` if that earlier message is already finalized."""
+    """Merge the last message in `written`, which came from `turn`, into an assistant message
+    directly before it.
+
+    Raises `CrossesBoundary` if that message is in output that was already saved for reuse.
+    """
     while (written[-2][0] if len(written) > 1 else boundary.role) == ASSISTANT:
         if len(written) == 1:
             raise CrossesBoundary
@@ -176,8 +180,8 @@ def _call(call: Piece, omitted: Omissions) -> list[Part]:
 
 
 def _has_provider_result(call: Piece) -> bool:
-    """Whether a call that the provider ran still has its original result, and this provider accepts
-    it. Otherwise the call is sent as an ordinary tool call."""
+    """Whether a call of a provider-run tool, such as web search, can be sent as such: its result
+    has not been replaced by a placeholder, and the request goes to a provider that has the tool."""
     return bool(call.results) and not is_placeholder(call.results[0].value) and not call.is_refused
 
 

@@ -62,7 +62,8 @@ _SERVER_TOOL_SUFFIXES = ("server_tool_use", "mcp_tool_use", "_tool_result")
 """Suffixes of the block types for calls and results of server tools, which Anthropic runs."""
 
 _PreparedMessage = tuple[str, list[Piece], list[Part]]
-"""A message that is being assembled: its role, the pieces it is written from, and its blocks."""
+"""A request message that is being assembled, as `(role, pieces, blocks)`. `pieces` is the parsed
+stored content from which the content blocks were written."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -93,16 +94,19 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
 
 
 class _Before(NamedTuple):
-    """The state that this dialect saves about the finalized messages of a request, in order to
-    write the later ones. The ids of all their server tool calls are in `Boundary.names`."""
+    """What must be remembered about the already written messages of an Anthropic request, in order
+    to append later messages to it."""
+
+    # The ids of all server tool calls in those messages are in `Boundary.names`.
 
     is_apart: bool = False
     """Whether the last message must stay separate from a following message with the same role."""
     waiting_runs: frozenset[str] = frozenset()
-    """The ids of the server tool calls whose result may still arrive."""
+    """The ids of the calls of server tools (tools that Anthropic runs) whose result may still
+    arrive."""
     half_runs: frozenset[str] = frozenset()
-    """The ids of the server tool calls that are dropped because the call or its result is
-    missing."""
+    """The ids of the calls of server tools (tools that Anthropic runs) that were dropped, because
+    the window contains only the call or only its result."""
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
@@ -131,10 +135,11 @@ def _write_turns(
     rules: Rules,
     omitted: Omissions,
 ) -> tuple[list[Part], list[Message], list[_PreparedMessage]]:
-    """Convert all turns into blocks, without the server tool calls whose ids are in `unpaired`.
+    """Convert the turns into Anthropic's content blocks. `unpaired` holds the ids of calls of
+    Anthropic-run tools that must be dropped, because the call or its result is missing.
 
-    Returns the blocks of the system prompt, the stored message for each later system message, and
-    the messages of the request.
+    Returns three lists: the system prompt's blocks, the stored messages that became
+    mid-conversation system messages, and the request's messages.
     """
     boundary = grouped.boundary
     system: list[Part] = []
@@ -165,8 +170,8 @@ def _write_turns(
 def _joins_previous(
     turn: Turn, written: list[_PreparedMessage], before: _Before, boundary: Boundary, rules: Rules
 ) -> bool:
-    """Whether a turn is merged into the previous message, which must have the same role. Raises
-    `CrossesBoundary` if the turn belongs to a message that is already finalized."""
+    """Whether a turn is merged into the previous message of the request, which must have the same
+    role. Raises `CrossesBoundary` if that message is in output that was already saved for reuse."""
     speaker = turn.speaker
     if not written:
         if boundary.role == speaker and not (before.is_apart or _is_apart(turn.pieces[0], speaker)):
@@ -181,8 +186,9 @@ def _joins_previous(
 
 
 def _is_apart(piece: Piece, role: str) -> bool:
-    """Whether the piece's message stays separate from its neighbours, because the client sent it in
-    this format and with this role. The API merges such consecutive messages itself."""
+    """Whether the message that contains `piece` must not be merged with a neighbouring message. A
+    message that the client sent in Anthropic's format, with this role, is kept as it was sent."""
+    # The API merges such consecutive messages itself.
     return piece.original is not None and piece.original["role"] == role
 
 
@@ -283,12 +289,15 @@ def _server_call_id(piece: Piece) -> str:
 def _unpaired_server_calls(
     turns: list[Turn], before: _Before, boundary: Boundary
 ) -> tuple[frozenset[str], frozenset[str]]:
-    """Find the server tool calls (tools that Anthropic runs) that lack their call or their result.
+    """Find the calls of server tools (tools that Anthropic runs) that lack their call or their
+    result.
 
-    Returns the ids that will never be paired, and the ids that are still waiting for a result
-    (`pause_turn`). A call waits until a response contains its result or a user message follows.
-    Raises `CrossesBoundary` if that affects a message that is already finalized.
+    Returns two sets of ids: the calls that will never be complete and must be dropped, and those
+    whose result may still arrive. Raises `CrossesBoundary` if an already written message is
+    affected.
     """
+    # After `pause_turn`, a call waits until a response contains its result or a user message
+    # follows.
     waiting = set(before.waiting_runs)
     given_up: set[str] = set()
     orphans: set[str] = set()
@@ -406,10 +415,10 @@ def system_before_user(
     omitted: Omissions,
 ) -> list[dict[str, Any]]:
     """Change the role of mid-conversation system messages to `user` if a user message follows them.
+    Some models accept a system message only at the end or before an assistant message.
 
-    Some models require that such a system message is last or is followed by an assistant message,
-    which may have been dropped. `systems` contains the stored message for each system message in
-    `messages`, in order. Raises `CrossesBoundary` if a finalized message would have to change.
+    `systems` contains the stored message for each system message in `messages`, in order. Raises
+    `CrossesBoundary` if output that was already saved for reuse would have to change.
     """
     # If the last message is an assistant message that was dropped, the app will add a user message.
     user_may_follow = boundary.ends_with == ASSISTANT

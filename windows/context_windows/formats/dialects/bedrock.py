@@ -296,10 +296,12 @@ class _Writer:
         # A model is unknown if, for example, its name is the ARN of an inference profile.
         self._is_unknown = rules.model.media is None
         self._last: list[Piece] = []
-        """The last piece of the last message written, as a list that is empty at the start."""
+        """The most recently written content, as a list of one item; empty at the start. It is used
+        to report when the next content is merged into the same message."""
+        # `Boundary.names` counts the names in earlier, finalized messages.
         self._names: Counter[str] = Counter()
-        """How often this writer has used each document name. `Boundary.names` counts the names in
-        earlier, finalized messages."""
+        """How often this writer has used each document name. Bedrock requires unique names, so a
+        repeated name gets a number."""
         self._boundary = grouped.boundary
         self._breakpoint_blocks = grouped.breakpoint_blocks
 
@@ -447,11 +449,10 @@ class _Writer:
         return {"document": {**block["document"], "name": name}}
 
     def _reasoning(self, piece: Piece) -> Part | str:
-        """Write a `reasoningContent` block. Returns the reason as a string if it cannot be sent.
-
-        A Converse response does not name its model, so the signature, or the lack of one, has to
-        show which models can read the reasoning.
-        """
+        """Write reasoning as a `reasoningContent` block. If this model would not accept the
+        reasoning, return the reason as a string instead."""
+        # A Converse response does not name its model, so the signature, or the lack of one, has to
+        # show which models can read the reasoning.
         signature, model = piece.signature, self._rules.model
         if signature is None:
             is_accepted = (

@@ -47,7 +47,8 @@ from context_windows.messages.shapes import (
 MODEL = "model"
 
 SKIPPED_SIGNATURE = "skip_thought_signature_validator"
-"""Google's documented placeholder for the thought signature of a tool call by another model."""
+"""The value that Google documents for a tool call without a thought signature, such as a call that
+another model made. Gemini would otherwise reject the call."""
 
 _SNAKE = {
     "functionCall": "function_call",
@@ -274,11 +275,10 @@ def _system_parts(turn: Turn, rules: Rules, omitted: Omissions) -> list[Part]:
 
 
 def _outline(role: str, ends: list[tuple[int, dict[str, Any] | None]]) -> _Content:
-    """Build a stand-in for the last finalized content, so that `_joins` can be applied to it.
-
-    The stand-in has no parts. `ends` describes the content's first and last piece: the kind, and {}
-    if the client sent the piece in this format or None if not.
-    """
+    """Build a stand-in for the last Gemini message that is already written, with just enough detail
+    to decide whether the next message must be merged into it."""
+    # The stand-in has no parts. `ends` describes the message's first and last piece: the kind, and
+    # {} if the client sent the piece in this format or None if not.
     return _Content(
         role, [Piece(kind, {}, {}, 0, original=original) for kind, original in ends], []
     )
@@ -292,8 +292,9 @@ def _content(content: _Content, omitted: Omissions) -> dict[str, Any]:
 
 
 def _add_content(contents: list[_Content], new: _Content, rules: Rules) -> None:
-    """Append `new` to `contents`, or merge it into the last content if `_joins` requires that.
-    Raises `CrossesBoundary` if that last content is already finalized."""
+    """Append the Gemini message `new` to `contents`, or merge it into the last message if the two
+    belong together. Raises `CrossesBoundary` if that message is in output that was already saved
+    for reuse."""
     last = contents[-1] if contents and not rules.is_history else None
     if last and last.role == new.role and _joins(last, new):
         if not last.parts:
@@ -308,7 +309,8 @@ def _add_content(contents: list[_Content], new: _Content, rules: Rules) -> None:
 
 
 def _joins(last: _Content, new: _Content) -> bool:
-    """Whether `new` is merged into the previous content, `last`, which has the same role."""
+    """Whether the Gemini message `new` is merged into the previous one, `last`, which has the same
+    role."""
     if not last.pieces:  # It contains only media that was moved out of function responses.
         return True
     before, first = last.pieces[-1], new.pieces[0]
@@ -336,8 +338,8 @@ def _add_model_turn(turn: Turn, rules: Rules, omitted: Omissions, contents: list
 def _add_responses(
     turn: Turn, call_parts: list[Part], rules: Rules, omitted: Omissions, contents: list[_Content]
 ) -> None:
-    """Append a content with the turn's function responses, in the order of the calls, and another
-    with their media. `call_parts` are the calls as they were written."""
+    """Append a Gemini message with the turn's tool results, in the order of the calls, and another
+    with any files from those results. `call_parts` are the turn's `functionCall` parts."""
     responses = _Content(USER, [], [])
     files_after: list[Part] = []
     for call, part in zip_longest(turn.calls, call_parts):

@@ -152,8 +152,11 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
 
 
 def _rebuild_content(parts: list[Part], words: list[str]) -> dict[str, Any]:
-    """Convert parts back into the field `content`, and into `additional_kwargs` if the reasoning
-    was there. `words` are the words of the style from `detect_style`."""
+    """Convert stored parts back into a LangChain message's `content` field, and into
+    `additional_kwargs` if the client had put the reasoning there.
+
+    `words` are labels for how the client wrote the message, such as "list" for list content.
+    """
     data: dict[str, Any] = {}
     if "reasoning" in words and parts[0]["type"] == "reasoning" and len(parts[0]) == 2:
         data["additional_kwargs"] = {"reasoning_content": parts[0]["text"]}

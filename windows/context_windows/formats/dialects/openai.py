@@ -51,8 +51,8 @@ _CONTENT_TYPES = frozenset({"text", "refusal", "image_url", "input_audio", "file
 _DETAILS = {"low": {"detail": "low"}, "high": {"detail": "high"}, "original": {"detail": "high"}}
 
 _OTHER_FORMATS = ("tool", "dynamic-tool", "mcp_call", "reasoning")
-"""Prefixes of part types that are rejected in `content`, because the store would mistake such a
-part for a tool call, a tool result or the message's `reasoning` field."""
+"""Prefixes of the part types that a chat message's `content` list must not contain. Stored parts
+use these types for tool calls, tool results and reasoning, so such a part would be misread."""
 
 
 def parse_message(message: dict[str, Any]) -> ParsedMessage:
@@ -262,7 +262,8 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
 
 
 def _rebuild_reasoning(part: Part, style_words: list[str]) -> dict[str, Any]:
-    """Convert a reasoning part back into the message fields that the style names."""
+    """Convert a stored reasoning part back into the message fields in which the client sent it.
+    `style_words` includes the names of those fields; the default is `reasoning_content`."""
     fields = [word for word in style_words if word.startswith("reasoning")]
     return {field: part.get(field, part["text"]) for field in fields or ["reasoning_content"]}
 
@@ -322,11 +323,9 @@ def _user_or_system_message(turn: Turn, rules: Rules, omitted: Omissions) -> dic
 
 
 def _stays_a_list(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> bool:
-    """Whether the client sent this message's `content` as a list, and it is sent as a list again.
-
-    A list of plain text becomes a string for models with a chat template, because some templates
-    print nothing for such a list. That change is reported in `omitted`.
-    """
+    """Whether to send a message's `content` as a list, because the client sent it as one."""
+    # A list of plain text becomes a string for models with a chat template, because some templates
+    # print nothing for such a list.
     content = (sole_original(pieces) or {}).get("content")
     if not isinstance(content, list):
         return False
@@ -365,9 +364,10 @@ def _extra_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> 
 _WRITTEN = frozenset(
     {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
 )
+# `refusal` and `audio` are sent as text instead, and `function_call` as a tool call.
 _RESPONSE_ONLY = ("annotations", "executed_tools", "refusal", "audio", "function_call")
-"""Fields of a response that requests reject, or will soon reject. `refusal` and `audio` are sent as
-text instead, and `function_call` as a tool call."""
+"""Fields of an assistant's response that are not copied into a request, because providers reject or
+have deprecated them there."""
 
 
 def _has_value(value: Any) -> bool:
@@ -479,7 +479,7 @@ def _assistant_message(
 def _split_pieces(
     pieces: list[Piece], is_list: bool, envelope: Envelope, rules: Rules, omitted: Omissions
 ) -> tuple[list[Piece], list[Piece], list[dict[str, Any]]]:
-    """Split an assistant message into its content, its reasoning and its `tool_calls` entries.
+    """Split an assistant message into `(content, reasoning, tool_calls entries)`.
 
     Anything else is dropped and reported. `is_list` is true if `content` will be sent as a list.
     """
@@ -515,8 +515,11 @@ def _stays_in_content(piece: Piece, rules: Rules, omitted: Omissions) -> bool:
 def _signed_call(
     call: Piece, is_first: bool, envelope: Envelope, rules: Rules, omitted: Omissions
 ) -> dict[str, Any]:
-    """Write a `tool_calls` entry, with the fields that the gateway saved for the call in
-    `envelope`, or else with Gemini's thought signature."""
+    """Write a tool call as a `tool_calls` entry, including any signature that the model needs back,
+    such as Gemini's thought signature.
+
+    `envelope` holds the extra fields that the gateway saved from the model's response, if any.
+    """
     entry = _request_call(call, rules, omitted)
     if saved := object_or_empty(envelope.calls.get(call.part.get("tool_call_id", ""))):
         function = object_or_empty(saved.get("function")) | entry.get("function", {})
@@ -623,8 +626,8 @@ def _plain_reasoning_field(
 
 
 def _repaired_details(details: Any, piece: Piece, omitted: Omissions) -> Any:
-    """Return OpenRouter's `reasoning_details` with the `id` and `format` values repaired, if a
-    stream helper has concatenated them once for each chunk."""
+    """Return OpenRouter's `reasoning_details` with repeated `id` and `format` values reduced to one
+    copy. OpenAI's SDK repeats them when it joins the chunks of a streamed response."""
     if not isinstance(details, list):
         return details
     repaired = [

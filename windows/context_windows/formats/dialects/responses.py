@@ -52,9 +52,10 @@ from context_windows.messages.shapes import (
 REALTIME_ITEM = "realtime.item"
 """The value of `object` in the Realtime API's items, which otherwise look like Responses items."""
 
+# The item's `author` and `recipient` are paths, such as `/root/tests` (`ResponseItem` in
+# codex-rs/protocol).
 AGENT_MESSAGE = "agent_message"
-"""The type of Codex's item for a message from one agent to another. The item's `author` and
-`recipient` are paths, such as `/root/tests` (`ResponseItem` in codex-rs/protocol)."""
+"""The `type` of the item in which one Codex agent sends a message to another."""
 TOOL_SEARCH_CALL = "tool_search_call"
 
 _BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}
@@ -247,18 +248,21 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
 
 
 class _Before(NamedTuple):
-    """The state that this dialect saves about the finalized messages of a request, in order to
-    write the later ones. The ids of their reasoning items and programs are in `Boundary.names`."""
+    """What must be remembered about the already written items of a Responses API request, in order
+    to append later items to it."""
+
+    # The ids of the reasoning items and programs among them are in `Boundary.names`.
 
     newest_seq: int = 0
     """The highest sequence number among the tool results and non-assistant messages sent so far."""
     last_response_seq: int = 0
     """The sequence number of the last assistant message so far."""
     has_reasoning: bool = False
-    """Whether the most recent reasoning item of the current response was sent."""
+    """Whether the request contains the latest reasoning item of the model response that is being
+    written."""
     lost_reasoning: bool = False
-    """Whether the most recent reasoning item of the current response was, or may have been,
-    dropped."""
+    """Whether the latest reasoning item of the model response that is being written may be missing
+    from the request. OpenAI then accepts the items after it only without their ids."""
 
 
 def _user_or_system_items(turn: Turn, omitted: Omissions) -> list[dict[str, Any]]:
@@ -280,7 +284,8 @@ def _user_or_system_items(turn: Turn, omitted: Omissions) -> list[dict[str, Any]
 
 
 def _input_blocks(pieces: list[Piece], omitted: Omissions) -> list[Part]:
-    """Write the content blocks of an input, without the parts that the API does not accept."""
+    """Write the content blocks of a user message, a system message or a tool output. Content that
+    the Responses API does not accept is dropped and reported."""
     return [block for piece in pieces if (block := _input_block(piece, omitted))]
 
 
@@ -343,13 +348,14 @@ class _AssistantWriter:
                 other_seqs.update(seqs)
             other_seqs.update(piece.message["seq"] or 0 for piece in turn.results)
         self._ends = max(other_seqs), assistant_seqs[-1]
+        # A late tool result moves its call, and that call's reasoning, away from the other calls.
         self._after_gap = {
             seq
             for previous, seq in pairwise(assistant_seqs)
             if seq and previous not in (seq - 1, seq) and seq - 1 not in other_seqs
         }
-        """The sequence numbers of assistant messages whose preceding message was dropped or moved.
-        A late tool result moves its call, and that call's reasoning, away from the other calls."""
+        """The sequence numbers of the assistant messages whose preceding message was dropped or
+        moved. The missing message may have been their reasoning."""
         self._earlier_ids = grouped.boundary.names
         self._ids: set[str] = set()
 
@@ -364,11 +370,9 @@ class _AssistantWriter:
         return str(name) in self._ids or self._earlier_ids.count(str(name)) > 0
 
     def end_response(self) -> None:
-        """Reset the reasoning state, because the next assistant item belongs to a new response.
-
-        The state is not reset after every turn, because one response can span several turns: its
-        text and its tool calls are separate items.
-        """
+        """Mark the end of one model response, and forget whether its reasoning was sent."""
+        # The state is not reset after every turn, because one response can span several turns: its
+        # text and its tool calls are separate items.
         self._has_reasoning = self._lost_reasoning = False
 
     def write_items(self, turn: Turn) -> list[dict[str, Any]]:
@@ -471,7 +475,8 @@ class _AssistantWriter:
         return item | given | {"call_id": call.call_id, "name": call.name}
 
     def _with_id(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
-        """Return the item, without its `id` if the reasoning that led to it may be missing."""
+        """Return the item, without its `id` if the reasoning that led to it may be missing. OpenAI
+        rejects an item that has an id but lacks its reasoning."""
         if "id" in item and (
             self._lost_reasoning or (piece.by_other_model and not self._has_reasoning)
         ):
@@ -482,8 +487,12 @@ class _AssistantWriter:
         return item
 
     def _with_caller(self, piece: Piece, item: dict[str, Any]) -> dict[str, Any]:
-        """Return a tool call or output, without its `caller` and `id` if the program that made the
-        call is not in the request. The call then appears to come directly from the model."""
+        """Return a tool call or output, without a `caller` that refers to an item outside the
+        request.
+
+        A `caller` names the model-written code (a `program` item) that made the call. Without
+        `caller` and `id`, the call appears to come directly from the model.
+        """
         caller = object_or_empty(item.get("caller"))
         if caller.get("type") != PROGRAM or self._is_sent(caller.get("caller_id")):
             return item

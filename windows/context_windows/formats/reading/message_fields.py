@@ -11,6 +11,8 @@ STRUCTURED_FIELDS = ("tool_calls", "function_call", "parts", "metadata", "usage"
 """Message fields whose values are lists or objects, never strings."""
 
 _OF_ANTHROPIC = ("clear_at", "output_config")
+# Sources: the types of openai 3.72.0, anthropic 2.23.0 and langchain-core 1.9.5. For the other
+# formats, these are the fields that the dialects read.
 _FIELDS = {
     PARTS: {"parts"},
     "openai": {
@@ -37,8 +39,7 @@ _FIELDS = {
         *("usage_metadata", "tool_call_chunks", "chunk_position"),
     },
 }
-"""The fields that a message can have in each format. The sources are the types of openai 3.72.0,
-anthropic 2.23.0 and langchain-core 1.9.5, and the fields that the dialects read for others."""
+"""Maps each format's name to the top-level fields that its messages can have."""
 
 KNOWN_FIELDS = frozenset[str]().union(
     *_FIELDS.values(),
@@ -62,7 +63,8 @@ _ITEM_FIELDS = frozenset(
 
 
 def format_fields(message: dict[str, Any], format: str) -> set[str]:
-    """Return the fields that this kind of message can have in `format`, except for `role`, `id` and
-    the store's own fields."""
+    """Return the names of the top-level fields that `format` defines for `message`. Fields that
+    every format accepts, such as `role`, `id` and the store's own, are not listed."""
+    # The Responses API's items that are not messages, such as tool calls, have additional fields.
     is_item = format == "openai-responses" and message.get("type", "message") != "message"
     return _FIELDS[format] | _ITEM_FIELDS if is_item else _FIELDS[format]

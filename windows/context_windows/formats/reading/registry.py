@@ -46,8 +46,8 @@ from context_windows.models.profiles import ModelProfile
 class Incoming(NamedTuple):
     """A client's message, parsed into the form that the store keeps.
 
-    `id` is the id that the SDK gave the message, if any. `source` is stored with the message so
-    that `as_it_came` can rebuild the client's original; it is not itself sent to a model.
+    `id` is the id that the SDK gave the message, if any. `source` records the client's format and
+    the details needed to return the message exactly as it was sent.
     """
 
     role: str
@@ -129,8 +129,8 @@ def _read(message: Any, format: str | None) -> Incoming:
 
 
 _ID_OF_RESPONSE = re.compile(r"rs_[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""Matches the id that xAI gives to all reasoning items of a response. Because the items share this
-id, it does not identify a message."""
+"""Matches the id that xAI gives to all reasoning items of one response. Such an id gets a suffix
+when an item is stored, so that each message has a unique id."""
 
 
 def _with_call_id(part: Part) -> Part:
@@ -167,12 +167,11 @@ def as_it_came(message: Message) -> dict[str, Any]:
 
 
 def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
-    """Return the content that a model receives in addition to a message's parts, for token
-    counting.
+    """Return the content that a model receives but that a message's stored parts do not show, so
+    that its tokens can be counted. Examples are custom fields, and spaces in JSON tool arguments.
 
-    That content is unknown fields, and tool arguments that are not written as compact JSON. Each
-    tuple has the index of the part to charge, the content, and the already counted text that the
-    content replaces ("" if none).
+    Each item is `(index, content, replaced)`. `content` counts toward the part at `index`, instead
+    of the already counted text `replaced`, which may be "".
     """
     source = message.get("source")
     if source is None or source["format"] == "ai-sdk":  # The AI SDK drops unknown fields.
@@ -193,8 +192,9 @@ def sent_beside(message: Message) -> list[tuple[int, Any, str]]:
 
 
 def has_source(message: Message) -> bool:
-    """Whether a message's `source` field is consistent with its parts: rebuilding the original and
-    parsing it again gives the same message. An inconsistent `source` would make reads fail."""
+    """Whether a message's `source` field, which records how the client wrote the message, is valid
+    for the message's parts. An invalid `source` would make later reads fail."""
+    # Rebuilding the client's message and parsing it again must give the same parts and `source`.
     source = message["source"]
     format = source.get("format")
     try:
@@ -205,11 +205,9 @@ def has_source(message: Message) -> bool:
 
 
 def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
-    """Return a copy of a stored message with new metadata.
-
-    In an SDK's format, the metadata appears only if the message is an AI SDK UI message or already
-    had a `metadata` field, because providers reject that field.
-    """
+    """Return a copy of a stored message with its metadata replaced."""
+    # Providers reject a `metadata` field. So in an SDK's format, the metadata appears only if the
+    # message is an AI SDK UI message or already had that field.
     changed = {**message, "metadata": metadata}
     if (source := message.get("source")) is not None:
         changed["source"] = with_source_metadata(source, metadata, source["format"] == "ai-sdk")
@@ -219,11 +217,13 @@ def with_metadata(message: Message, metadata: dict[str, Any]) -> Message:
 
 
 def sent_original(format: str, model: ModelProfile, message: Message) -> dict[str, Any] | None:
-    """Return the client's original message if it can be used in a request in `format`; else None.
+    """Return a stored message as the client sent it, for use in a request in `format`. Returns None
+    if the message must be converted instead.
 
-    It can be used if it arrived in that format, or is plain text that both formats write alike.
-    Unlike `shown_original`, this does not add the id and metadata, which a request does not need.
+    No conversion is needed if the message arrived in `format`, or is plain text that looks the same
+    in both formats.
     """
+    # Unlike `shown_original`, this does not add the id and metadata, which a request does not need.
     source = message.get("source")
     is_bare = source is None or (len(source) == 1 and source["format"] in WITH_CONTENT)
     if is_bare and format in WITH_CONTENT and _is_text(message):
@@ -242,8 +242,8 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
 
 
 def _has_only_accepted_text(message: Message, format: str, model: ModelProfile) -> bool:
-    """Whether all parts are text, and have extra fields only if the model accepts
-    `cache_control`."""
+    """Whether a message consists only of text parts that the model accepts unchanged. A part with
+    extra fields qualifies only if the model accepts `cache_control`."""
     takes_breakpoints = (
         format == "anthropic" or not model.name or model.caching.accepts_cache_control
     )
@@ -254,11 +254,11 @@ def _has_only_accepted_text(message: Message, format: str, model: ModelProfile) 
 
 
 def shown_original(message: Message, format: str) -> dict[str, Any] | None:
-    """Return the client's original message if a history in `format` can show it unchanged; else
-    None.
+    """Return a stored message as the client sent it, with its id and metadata, for a history that
+    is listed in `format`. Returns None if the message must be converted instead.
 
-    That is possible if it arrived in that format, or is plain text that both formats write alike.
-    Unlike `sent_original`, the result includes the message's id and metadata.
+    No conversion is needed if the message arrived in `format`, or is plain text that looks the same
+    in both formats.
     """
     source = message.get("source")
     if source is None:

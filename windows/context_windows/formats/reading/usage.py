@@ -136,9 +136,12 @@ def input_tokens(usage: Mapping[str, Any]) -> int:
 
 
 def is_summed(usage: Mapping[str, Any]) -> bool:
-    """Whether the usage covers more than one pass over the request, so that its input count is not
-    the request's size. That happens if the provider ran a tool or compacted the input, or if an
-    agent framework added up several requests."""
+    """Whether a usage object adds up several model calls, so that its input count is larger than
+    the request.
+
+    That happens if the provider ran a tool or compacted the input while answering, or if an agent
+    framework added up several requests.
+    """
     iterations, requests = usage.get("iterations"), usage.get("requests")
     if isinstance(iterations, list) and len(iterations) > 1:
         return True
@@ -172,8 +175,8 @@ class TokenUsage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     the same meaning for every provider."""
 
     model: str
-    """The model's name. If the client gave none, it is empty until the message is prepared for
-    storage."""
+    """The name of the model that used the tokens. If the client named none, it is empty at first,
+    and is filled in before the message is stored."""
     input_tokens: int = 0
     """All tokens that the model read, including cached tokens."""
     output_tokens: int = 0

@@ -1,8 +1,8 @@
 """Decides which files a request can contain, depending on the model, the provider and the format.
 
-A model's profile lists the kinds of media that it reads. An unknown model gets every file that the
-format can carry: a provider's error shows the problem at once, whereas an answer written without
-the picture hides it.
+The model catalog lists the kinds of media that each model reads. A model that is not listed is sent
+every file that the format allows, because an error from the provider is easier to notice than an
+answer that was written without the picture.
 
 Sources: Bedrock's limits are from `Message.content` in botocore 1.45.8. Gemini's error for Word
 documents is in googleapis/python-genai#829. Mistral's document types are from an error in
@@ -55,7 +55,8 @@ BEDROCK = MediaLimits(
 
 
 class Load(NamedTuple):
-    """The amounts that one or more files count toward a request's media limits."""
+    """The number of images, documents, pages and bytes in one or more files, for comparison with a
+    provider's limits on a request."""
 
     images: int = 0
     large_images: int = 0
@@ -76,7 +77,8 @@ _PROVIDERS: dict[str, Provider] = {
     "openai": "openai",
     "openai-responses": "openai",
 }
-"""The provider to which an app that uses each format uploads its files."""
+"""Maps each provider's own message format to that provider. A file id in a message is assumed to
+refer to an upload at the provider of the message's format."""
 _STORES: dict[str, Provider] = {
     "gs://": "google",
     "https://generativelanguage.googleapis.com/": "google",
@@ -131,7 +133,9 @@ def unix_s(time: str | datetime) -> float:
 
 
 def _typed_by_extension(media: Media) -> Media:
-    """The file with the media type that its URL's extension implies, if that fits its kind."""
+    """Return the file with the media type that its URL's extension implies, such as `image/bmp`.
+    The file is unchanged if the extension is unknown or contradicts it, as `.mp3` does for an
+    image."""
     mime = _ENDINGS.get(media.url.partition("?")[0].rpartition(".")[2].lower(), "")
     if mime and (media.kind == "file" or mime.startswith(media.kind)):
         return media._replace(kind=mime.partition("/")[0], mime=mime)
@@ -179,10 +183,11 @@ class MediaRules:
         return limits
 
     def _limited_amounts(self) -> dict[Reason, tuple[float, Callable[[Load, Load], int]]]:
-        """Return the limits on a whole request, keyed by the reason to report if one is exceeded.
+        """Return the limits on all files of a request together, such as the number of images.
 
-        Each limit comes with a function `(load, total)`, which returns how much of the limit `load`
-        uses in a request whose files add up to `total`.
+        Maps the reason to report when a limit is exceeded to `(limit, amount)`.
+        `amount(load, total)` is how much of the limit the files in `load` use, in a request whose
+        files add up to `total`.
         """
         limits = self._limits
         amounts: dict[str, tuple[float, Callable[[Load, Load], int]]] = {
@@ -223,8 +228,8 @@ class MediaRules:
         return None
 
     def _is_native(self, piece: Piece) -> bool:
-        """Whether the piece arrived in the request's format, and that format is a provider's own
-        instead of a framework's."""
+        """Whether the client sent this content in the request's format, and that format is a
+        provider's API instead of a framework such as LangChain."""
         return source_format(piece.message) == self._format and self._format in _PROVIDERS
 
     def _takes_from_speaker(self, piece: Piece, media: Media) -> bool:
@@ -265,8 +270,9 @@ class MediaRules:
         return (is_unchanged and self._trusts(media)) or self._carries(media)
 
     def _trusts(self, media: Media) -> bool:
-        """Whether a file that arrived in the request's format may be sent unchanged, even if the
-        same file would be dropped when converting from another format."""
+        """Whether a file that the client sent in the request's own format is assumed to be
+        acceptable, without checking its type against the types that the format is known to
+        support."""
         if self._format == "openai" and media.kind == "file" and media.data:
             return self._model.media is None or media.mime == PDF
         return self._format != "anthropic"
@@ -326,14 +332,15 @@ class MediaRules:
         return self._format == "anthropic" or (self._format == "bedrock" and self._is_native(piece))
 
     def is_lost(self, piece: Piece) -> bool:
-        """Whether a file part in which no data, URL or id was found must be dropped. A part in the
-        provider's own format is usually kept, because it may use a kind of source that is new."""
+        """Whether to drop a file part in which no data, URL or file id was found."""
+        # A part in the provider's own format is usually kept, because it may refer to the file in a
+        # way that is newer than this code.
         is_text = object_or_empty(piece.part.get("source")).get("type") in ("text", "content")
         return not is_text and (not self._is_native(piece) or "transcript" in piece.part)
 
     def load(self, media: Media, measure: Callable[[Media], int]) -> Load:
-        """Return how much a file counts toward the limits. `measure` returns an image's longer side
-        in pixels, or a PDF's number of pages."""
+        """Return the images, documents, pages and bytes that a file adds to a request. `measure`
+        returns an image's longer side in pixels, or a PDF's number of pages."""
         limits, size = self._limits, base64_chars(media.data)
         if media.kind == "image":
             side = measure(media) if media.data and limits.side_px != inf else 0
@@ -357,12 +364,16 @@ class MediaRules:
         return None
 
     def excess(self, load: Load) -> Reason | None:
-        """Return the reason for the first request limit that `load` exceeds, or None."""
+        """Check the totals of some files against the limits of a request, such as the number of
+        images. Returns the first exceeded limit as a reason to report, or None if all are met."""
         amounts = self._amounts.items()
         return next((why for why, (limit, amount) in amounts if amount(load, load) > limit), None)
 
     def relieves(self, excess: Reason, total: Load, file: Load, share: float) -> bool:
-        """Whether dropping `file` helps to bring the request's `total` down to the fraction `share`
-        of the limit that `excess` names."""
+        """Whether a file should be dropped to get below an exceeded limit, which `excess` names.
+
+        That is so if the file counts toward the limit, and the request's `total` is still above
+        `share` times the limit.
+        """
         limit, amount = self._amounts[excess]
         return amount(total, total) > share * limit and amount(file, total) > 0

@@ -28,11 +28,14 @@ class Repairs(msgspec.Struct):
     they must be passed in the request's order. A shallow copy is independent of the original."""
 
     tool_names: frozenset[str] | None = None
-    """The names of the request's tools; None if they are not all known."""
+    """The names of the request's tools, used to drop references to tools that do not exist. None if
+    the names are not all known, in which case nothing is dropped."""
     added_names: frozenset[str] = frozenset()
-    """The names of the tools that messages have defined so far."""
+    """The names of the tools that were defined inside the messages so far, by Claude's
+    `tool_addition` blocks, instead of in the request's `tools`."""
     has_short_mark: bool = False
-    """Whether a cache breakpoint with a lifetime of five minutes has occurred so far."""
+    """Whether a five-minute cache breakpoint has occurred so far. Claude rejects a one-hour
+    breakpoint that comes after such a breakpoint."""
 
     def repaired(self, block: Any, is_anthropics: bool, reasons: list[Reason]) -> Any:
         """Return the block in a form that Claude accepts, or None if it must be dropped.

@@ -39,8 +39,8 @@ class Rules(RequestRules):
     """Whether the messages are written for people to read, instead of for a model. They then keep
     their ids, order and roles, and nothing is added."""
     custom_calls: bool = True
-    """Whether calls may be sent as OpenAI's custom (free-text) tool calls. False if the request
-    defines tools, but no custom tool."""
+    """Whether tool calls with free-text input can be sent as OpenAI's `custom` tool calls, instead
+    of being converted to function calls. False if the request has tools, but no `custom` tool."""
     late_results: bool = False
     """Whether a tool call whose first result has `status: "running"` accepts more results later."""
     images_max: int | None = None
@@ -48,7 +48,8 @@ class Rules(RequestRules):
 
 
 HISTORY = Rules(is_history=True, reasoning_field="reasoning_content")
-"""The rules for writing a history for people to read."""
+"""The rules for listing stored messages in an SDK's format for people to read. Unlike in a request
+to a model, the messages keep their ids, order and roles."""
 
 
 class _FormatRules(NamedTuple):
@@ -128,8 +129,9 @@ def _model_rules(format: str, model: ModelProfile) -> RequestRules:
 
 
 def _on_bedrock(rules: Rules) -> Rules:
-    """Adjust the rules for Bedrock's Converse API. The API itself adapts ids and turns to a model's
-    chat template, but cannot add tool calls to a template that lacks them."""
+    """Return a model's rules, adjusted for calling the model through Bedrock's Converse API."""
+    # The API itself adapts ids and turns to a model's chat template, but cannot add tool calls to a
+    # template that lacks them.
     return replace(
         rules,
         call_ids="unique_dotted" if rules.call_ids == "unchanged" else "unique",
@@ -143,9 +145,10 @@ def request_id(call_ids: CallIds, given: str, before: int) -> str:
     """Return the id to send for a tool call: its stored id `given` if that is valid and unused, or
     else an id derived from it.
 
-    `before` is the number of earlier calls with the same id: in the same turn for `any` and
-    `unchanged`, and otherwise in the window. So a call keeps its id while the window only grows.
+    `call_ids` names the form of id that the model requires. `before` is the number of earlier calls
+    whose id would clash with `given`.
     """
+    # The result depends only on earlier calls, so a call keeps its id while the window grows.
     if before == 0 and _FITS[call_ids](given):
         return given
     digest = blake2b(f"{before}:{given}".encode(), digest_size=8).hexdigest()
@@ -192,13 +195,13 @@ class Target(NamedTuple):
 
     rules: Rules
     rewrites: tuple[Rewrite, ...] = ()
-    """The changes made to earlier parts of the window, such as compactions. They can invalidate
-    signed thinking and citations."""
+    """The records of where the window was changed other than by appending, such as by a compaction.
+    Claude's signed thinking and citations after such a change may no longer be valid."""
     format: str = ""
     """The name of the request's format."""
     tool_names: Mapping[str, str] = MappingProxyType({})
-    """Tool names by call id, for a page of history with tool results whose calls are on another
-    page."""
+    """Maps tool call ids to tool names. When a history is listed in pages, this supplies the name
+    for a tool result whose call is on another page."""
     alias: str | None = None
     """The app's own name for the model. A server may use this name in its responses and
     signatures."""
@@ -221,9 +224,10 @@ class Target(NamedTuple):
 
     @property
     def takes_tool_changes(self) -> bool:
-        """Whether Claude's blocks that add or remove tools can be sent. They require system
-        messages in the middle of a conversation. If no model is named, the app that wrote them is
-        trusted."""
+        """Whether the request can contain Claude's `tool_addition` and `tool_removal` blocks, which
+        change the available tools in the middle of a conversation."""
+        # These blocks require a model that accepts system messages in mid-conversation. If no model
+        # is named, the app that wrote them is trusted.
         has_place = not self.model.name or self.rules.system_messages == "before_answer"
         return self.rules.is_history or (self.format == "anthropic" and has_place)
 
@@ -242,8 +246,12 @@ class Target(NamedTuple):
         return bool(self.model.name) and writer is not None and writer.name != self.model.name
 
     def reads(self, signature: Signature, piece: Piece) -> bool:
-        """Whether the model will accept a piece's signature. The model must have written the piece,
-        and for Claude's thinking, everything before the piece must be unchanged."""
+        """Whether the model will accept a signature, the token by which a provider verifies earlier
+        reasoning. `piece` is the signed content.
+
+        A model accepts only its own signatures. Claude may also require that everything before the
+        signed content is unchanged.
+        """
         if envelope_of(piece):
             is_same_model = self._named(signature.id).name == self.model.name
             return is_same_model and self.format == "openai"
@@ -271,15 +279,15 @@ class Target(NamedTuple):
         )
 
     def takes(self, part: Part) -> bool:
-        """Whether a part can be sent. False for an AI SDK `custom` part of another provider, such
-        as `anthropic.message_start`, because the SDK's provider package may reject the whole
-        request."""
+        """Whether a message part can be sent to this model. False only for an AI SDK `custom` part
+        that belongs to another provider, which could make the whole request fail."""
         provider = string_or_empty(part.get("kind")).partition(".")[0]
         return part["type"] != "custom" or self.may_be_from(provider)
 
     def shares_tools_with(self, message: Message) -> bool:
-        """Whether the model's provider also offers the hosted (provider-run) tools that the
-        message's author could call."""
+        """Whether this model is assumed to have the same provider-run tools, such as web search, as
+        the model that wrote `message`. If not, calls of such tools must be sent as ordinary tool
+        calls."""
         writer = self._writer(message)
         if not self.model.name:
             return True

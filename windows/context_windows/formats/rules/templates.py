@@ -30,17 +30,22 @@ from context_windows.messages.outputs import MEDIA_TEXT, text_and_media
 from context_windows.messages.parts import CALL, REASONING, TEXT, Piece, envelope_of, text_piece
 from context_windows.messages.shapes import Message, compact
 
+# The id makes the text unique. Mistral Nemo's template prints all tools before each message that
+# equals the last message.
 CONTINUE_TEXT = "[continue %s]"
-"""A placeholder user message between the model's text and its tool calls. It contains a call's id
-to be unique, because Mistral Nemo's template prints all tools before each message that equals the
-last message."""
+"""The text of a placeholder user message, for chat templates that require one between the model's
+text and its tool calls. `%s` is filled with a tool call's id."""
 
 
 def for_template(
     turns: Iterable[Turn], rules: Rules, boundary: Boundary, omitted: Omissions
 ) -> list[Turn]:
-    """Return the turns reshaped for the model's chat template. System turns must occur only at the
-    start. Raises `CrossesBoundary` if a turn would be merged into a finalized one."""
+    """Return the turns merged, split or padded so that an open model's chat template accepts them.
+    System turns must occur only at the start.
+
+    `boundary` describes the turns that were written earlier. Raises `CrossesBoundary` if a new turn
+    would have to be merged into one of those.
+    """
     shape = _Shape(rules, boundary.template_turn, omitted)
     for turn in turns:
         shape.add(turn)
@@ -140,8 +145,8 @@ class _Shape:
         return (_turn(ASSISTANT, pieces) if media else turn), media
 
     def _steps(self, turn: Turn) -> Iterator[Turn]:
-        """Split a turn with tool calls into as many turns as the template needs to print all of
-        it."""
+        """Yield an assistant turn with tool calls, split into several turns if the chat template
+        cannot handle text next to a call, or several calls in one message."""
         rules = self._rules
         texts = [piece for piece in turn.pieces if piece.kind == TEXT]
         if texts and not rules.text_with_calls:
@@ -217,12 +222,13 @@ class _Shape:
 
 
 _REWRITTEN = {"format": "parts"}
-"""The `source` of a reshaped message. It stops dialects from copying the client's original."""
+"""The value of `source` that marks a message as reshaped for a chat template. Such a message is
+built from its parts, instead of being copied as the client sent it."""
 
 
 def _turn(speaker: str, pieces: Sequence[Piece]) -> Turn:
-    """Build a turn that the dialect must write from its pieces, not copy from the client's
-    original."""
+    """Build a turn from `pieces`, and mark their messages as reshaped, so that the request uses
+    these pieces instead of the messages that the client sent."""
     messages = {id(piece.message): _rewritten(piece.message) for piece in pieces}
     pieces = [replace(piece, message=messages[id(piece.message)]) for piece in pieces]
     calls = [piece for piece in pieces if piece.kind == CALL]
@@ -244,7 +250,8 @@ def _is_step_of(earlier: Turn, turn: Turn) -> bool:
 
 
 def _text(text: str, place: Piece) -> Piece:
-    """Build a text piece that `omitted` attributes to the same message and part as `place`."""
+    """Build new text content that takes the message and position of `place`, so that any change to
+    the text is reported for that message part."""
     return text_piece(text, place.message, place.position)
 
 

@@ -1,11 +1,11 @@
 """Adds cache breakpoints to a request: the positions up to which the provider should cache it.
 
-Some providers cache a request only up to a breakpoint, and a later request can read the cache only
-up to such a position. So a window gets a breakpoint after each of these:
+Some providers cache a request only up to a breakpoint, so breakpoints go where a later request is
+likely to start differing. A window gets a breakpoint after each of these:
 
 1. the system prompt, which all chats share;
-2. a long first message, which a policy may keep through every compaction;
-3. the message before the first block of recalled messages, because such blocks are soon removed;
+2. a long first message, which often survives every compaction;
+3. the message before the first recalled messages (old messages inserted for a single question);
 4. the last message, and the previous request's last if the provider would not search that far back;
 5. the message before the newest input, because apps add text to a question and remove it later.
 
@@ -49,10 +49,12 @@ OPENING_CHARS_MIN = 4_096
 tokens, the shortest prefix that providers cache."""
 
 HELD_MESSAGES_MAX = 64
-"""Maximum number of messages that stay unfinalized because their breakpoints may still move."""
+"""The maximum number of messages at the end of a window that are written again for each request,
+instead of being reused, because their cache breakpoints may still move."""
 
 RECALLED = "<recalled>\nQuotes"
-"""The text that starts a block of recalled messages, which is inserted for a single question."""
+"""The text that starts a block of recalled messages: excerpts of old messages that a search found,
+which are inserted into the window for a single question."""
 
 _FIELDS = {
     ANTHROPIC: {"cache_control": {"type": "ephemeral"}},
@@ -115,8 +117,10 @@ def without_breakpoints(value: Any) -> Any:
 
 
 def first_unfinalized(messages: Sequence[Message]) -> int:
-    """Return the index of the first message that may still gain or lose a cache breakpoint. That is
-    the third change of speaker from the end, but at most `HELD_MESSAGES_MAX` messages back."""
+    """Return the index of the first message that may still gain or lose a cache breakpoint as the
+    window grows. The output from there on must not be saved for reuse."""
+    # That message is at the third change of speaker from the end, but at most `HELD_MESSAGES_MAX`
+    # messages back.
     changes, least = 0, max(0, len(messages) - HELD_MESSAGES_MAX)
     for position in range(len(messages) - 1, least, -1):
         before, after = messages[position - 1]["role"], messages[position]["role"]
@@ -128,8 +132,8 @@ def first_unfinalized(messages: Sequence[Message]) -> int:
 
 
 class Breakpoints(NamedTuple):
-    """The state of the cache breakpoints in a request's finalized messages, which must not
-    change."""
+    """Records the cache breakpoints in the already written start of a request, so that breakpoints
+    can be added to later messages without reading that start again."""
 
     provider: str = ""
     """The style of breakpoints to add, as returned by `breakpoint_provider`; empty to add none."""
@@ -137,26 +141,31 @@ class Breakpoints(NamedTuple):
     """The number of breakpoints used so far, by this module or by the app, including those in
     tools."""
     has_apps: bool = False
-    """Whether the app has set a breakpoint in a finalized message after the system prompt."""
+    """Whether the app has set a cache breakpoint of its own in an already written message, not
+    counting the system prompt."""
     expects_apps: bool = False
-    """Whether the finalized messages got no breakpoints because the app sets its own. The app's
-    breakpoint may be in a message that is not finalized yet."""
+    """Whether no cache breakpoints were added to the already written messages, because the app had
+    set its own somewhere in the window, possibly in a later message."""
     has_block: bool = False
-    """Whether the finalized messages contain a block of recalled messages."""
+    """Whether the already written messages contain recalled messages: excerpts of old messages that
+    were inserted for a single question."""
+    # This can be true before the recalled messages themselves are finalized.
     expects_block: bool = False
-    """Whether the position for the breakpoint before the first block of recalled messages is
-    finalized. The block itself may not be finalized yet."""
+    """Whether the already written messages include the place for the cache breakpoint that precedes
+    the first recalled messages (excerpts of old messages, inserted for one question)."""
 
 
 def with_breakpoints(
     before: Breakpoints, format: str, elements: Sequence[Element], finalized: int, *, is_first: bool
 ) -> tuple[list[Element], Breakpoints]:
-    """Add cache breakpoints to `elements`, the messages that follow the request's finalized part.
+    """Add cache breakpoints to the newest messages of a request, `elements`.
 
-    Returns the new elements, and the state after the first `finalized` of them. `is_first` is true
-    if the elements start the request; a system prompt that the format keeps in a separate field
-    must then be passed as the first element. Raises `CrossesBoundary` if a finalized message would
-    gain or lose a breakpoint.
+    - `before`: the state of the breakpoints in the earlier messages, which are already written.
+    - `finalized`: how many of `elements` will be reused unchanged in later requests.
+    - `is_first`: whether `elements` start the request. They must then include any system prompt.
+
+    Returns the messages with breakpoints, and the `before` for the next call. Raises
+    `CrossesBoundary` if a reused message would have to gain or lose a breakpoint.
     """
     app_counts = [*map(count_breakpoints, elements)]
     available = CACHE_BREAKPOINTS_MAX - before.used - sum(app_counts)
@@ -188,13 +197,13 @@ def with_breakpoints(
 
 
 class _Placer:
-    """Adds cache breakpoints to a request's elements until the provider's limit is reached."""
+    """Adds cache breakpoints to a request's messages until the provider's limit is reached."""
 
     def __init__(
         self, elements: Sequence[Element], format: str, provider: str, available: int
     ) -> None:
         self.annotated = list(elements)
-        """The elements with the breakpoints that have been added so far."""
+        """The request's messages, with the cache breakpoints that have been added so far."""
         self._elements = elements
         self._roles = [*map(_role, elements)]
         self._format = format
@@ -207,7 +216,8 @@ class _Placer:
         return next((at for at, role in enumerate(roles) if role != SYSTEM), len(roles))
 
     def first_recalled(self) -> int | None:
-        """The index of the first element that contains recalled messages, or None."""
+        """Return the index of the first message that contains recalled messages (excerpts of old
+        messages, inserted for one question), or None."""
         roles = self._roles
         found = (
             at for at, each in enumerate(self._elements) if _has_recalled_block(each, roles[at])
@@ -215,9 +225,12 @@ class _Placer:
         return next(found, None)
 
     def add(self, position: int, reserved: int) -> bool:
-        """Add a breakpoint to an element that has none, provided that `reserved` breakpoints remain
-        for later use. Returns whether the element can carry a breakpoint, even if none was
-        added."""
+        """Add a cache breakpoint to the message at `position`, unless it has one, or fewer than
+        `reserved` breakpoints would remain.
+
+        Returns whether the message is of a kind that can carry a breakpoint, even if none was
+        added.
+        """
         element = self.annotated[position]
         new = _with_breakpoint(element, self._format, self._provider)
         if new is not None and self._available > reserved and not count_breakpoints(element):
@@ -234,8 +247,10 @@ class _Placer:
             self.add(prompt_length, reserved=1)
 
     def add_at_end(self, has_apps: bool) -> None:
-        """Add a breakpoint at the end, and one at the previous request's end if that is further
-        back than the provider searches. `has_apps`: the app sets breakpoints in its messages."""
+        """Add a cache breakpoint to the last message, so that the next request can reuse this one.
+        `has_apps` is true if the app sets breakpoints of its own in its messages."""
+        # The previous request's end gets a breakpoint too, if it is further back than the provider
+        # searches for a cached prefix.
         count = len(self._elements)
         if self._provider == OPENAI or not count:
             return  # OpenAI caches up to the end by itself.
@@ -245,8 +260,9 @@ class _Placer:
             self.add(count - 3, reserved=0)
 
     def add_before_newest_input(self) -> None:
-        """If the request ends with a user's input, add a breakpoint to one of the two elements
-        before that input."""
+        """If the request ends with a user message or a tool result, add a cache breakpoint just
+        before that input. Apps often add text to the newest input and remove it in the next
+        request."""
         if self._roles[-1:] != [USER]:
             return
         for at in reversed(range(len(self.annotated))[-3:-1]):
@@ -262,8 +278,12 @@ class _Placer:
 def _add_before_recalled(
     placer: _Placer, before: Breakpoints, finalized: int, is_first: bool
 ) -> tuple[bool, bool]:
-    """Add a breakpoint before the first recalled messages. Returns the new values of
-    `Breakpoints.has_block` and `expects_block`. Raises `CrossesBoundary`."""
+    """Add a cache breakpoint before the first recalled messages, which are excerpts of old messages
+    that later requests will not contain.
+
+    Returns `(has_block, expects_block)` for the next `Breakpoints`. Raises `CrossesBoundary` if an
+    already written message would have to change.
+    """
     block = placer.first_recalled()
     if block is None:
         if before.expects_block:
@@ -290,7 +310,8 @@ def _is_result(element: Element) -> bool:
 
 
 def _holder(element: Element) -> tuple[Element, str]:
-    """Return the object that contains an element's content blocks, and the name of that field."""
+    """Return `(object, field name)` such that `object[field name]` is a request message's content.
+    The formats differ in the field's name, and LangChain nests it in `data`."""
     holder = element if "role" in element else object_or_empty(element.get("data")) or element
     return holder, next((name for name in ("parts", "output") if name in holder), "content")
 
@@ -349,9 +370,10 @@ def _with_option(holder: Part, name: str, provider: str) -> Part:
 
 
 def _with_cache_point(element: Element, provider: str) -> Element | None:
-    """Return a Bedrock message with a cache point appended, or None if that is not allowed. A cache
-    point cannot follow reasoning or a document, and Nova allows one only in a message of text and
-    images."""
+    """Return a Bedrock message with a cache breakpoint (a `cachePoint` block) appended, or None if
+    Bedrock does not allow one after this content."""
+    # A cache point cannot follow reasoning or a document, and Nova allows one only in a message of
+    # text and images.
     content = element["content"]
     kinds = {"text", "image"} | (set() if provider == NOVA else {"toolUse", "toolResult"})
     if any(kinds.isdisjoint(block) for block in (content if provider == NOVA else content[-1:])):

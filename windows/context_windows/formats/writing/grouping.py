@@ -1,7 +1,8 @@
-"""Groups stored messages into turns, in the order that providers require.
+"""Groups stored messages into turns (consecutive content from one speaker), in the order that
+providers require.
 
-`group_turns` runs after the media filter and before the dialect. It serves every format; the
-differences between formats and models are passed in as `Rules`.
+This step is the same for every format. The differences between formats and models are passed in as
+`Rules`.
 
 Invariant: messages that are appended after a model's answer change nothing before that answer,
 unless they contain the result of an older tool call.
@@ -93,7 +94,8 @@ class _TurnBuilder:
         self._arrivals = Arrivals(messages, boundary, omitted)
 
     def add(self, message: Message) -> None:
-        """Add the next message. Raises `CrossesBoundary`."""
+        """Add the next message to the turns. Raises `CrossesBoundary` if it would change a part of
+        the request that was written earlier."""
         speaker = _SPEAKERS.get(message["role"], USER)
         if self._arrivals.pending:
             self._arrivals.announce(self._turns, message, speaker)
@@ -112,7 +114,8 @@ class _TurnBuilder:
                 turn = self._add_piece(piece, message, speaker, turn)
 
     def finish(self) -> list[Turn]:
-        """Return the turns, and record their tool calls in the boundary."""
+        """Return the collected turns, and save the ids of their tool calls for use with later
+        messages."""
         turns = self._turns
         # Reasoning at the very end belongs to the model's next message, if one follows.
         may_continue = bool(turns and turns[-1].pieces) and turns[-1].pieces[-1].kind == REASONING
@@ -137,8 +140,11 @@ class _TurnBuilder:
         return True
 
     def _filter_other(self, piece: Piece) -> bool:
-        """Handle content that only one provider or SDK knows. Returns whether the content belongs
-        in a turn: approvals are kept with their tool call, and unsupported tool changes dropped."""
+        """Return whether to add provider-specific or SDK-specific content to the current turn.
+
+        Returns False for the approval of a tool call, which is attached to that call instead, and
+        for a change of tools that the model cannot read, which is dropped.
+        """
         if piece.part["type"] in (APPROVAL_REQUEST, APPROVAL_RESPONSE):
             self._calls.approve(piece)
             return False
@@ -174,8 +180,11 @@ class _TurnBuilder:
         return turn
 
     def _check_call(self, call: Piece, message: Message) -> None:
-        """Treat a call that another provider ran as an ordinary tool call. Raises
-        `CrossesBoundary` if the call would continue a finalized turn."""
+        """Prepare a tool call for its turn. If a different provider ran the tool, such as its own
+        web search, mark the call to be sent as an ordinary tool call.
+
+        Raises `CrossesBoundary` if the call belongs to an assistant turn that is already written.
+        """
         if is_hosted(call) and not self._target.shares_tools_with(message):
             call.is_refused = True
             why = "a call that another provider ran, sent as the app's"
@@ -184,15 +193,17 @@ class _TurnBuilder:
             raise CrossesBoundary
 
     def _begin_model_turn(self, turn: Turn) -> None:
-        """Start the model's new turn with the reasoning that ended its previous turn."""
+        """Start a new assistant turn. If the previous turn is the assistant's and ends with
+        reasoning, move that reasoning into the new turn, next to the content that it led to."""
         self._calls.begin_turn()
         if self._turns and self._turns[-1].speaker == ASSISTANT:
             turn.pieces = _pending_reasoning(self._turns[-1])
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
-    """Parse a message into pieces. If the client's original can be sent, each piece refers to it;
-    otherwise the losses of the conversion are reported."""
+    """Parse a stored message into its texts, files, reasoning, tool calls and results. If the
+    message must be converted to the request's format, report what it loses in `omitted`."""
+    # If no conversion is needed, each piece refers to the client's message as its `original`.
     if target.rules.is_history:
         return to_pieces(message)
     role, original = message["role"], sent_original(target.format, target.model, message)
@@ -236,8 +247,11 @@ def _convert_fields(message: Message, pieces: list[Piece], format: str, omitted:
 
 
 def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
-    """Rename a Responses API tool call to the name that its tool has in formats without namespaces.
-    A tool output without a call is sent as user text, so it gets a label that names the tool."""
+    """Adapt the tool name of a Responses API item for another format.
+
+    A call of a tool in a namespace is renamed to `namespace__name`. A tool output that has no call
+    is sent as user text, so a label with the tool's name is inserted before it.
+    """
     first, message = pieces[0], pieces[0].message
     if first.kind == CALL and (namespace := unknown_fields(message).get("namespace")):
         first.name = qualified_name(namespace, first.name)
@@ -250,10 +264,11 @@ def _name_tool(pieces: list[Piece], omitted: Omissions) -> None:
 
 
 def _read_program(piece: Piece) -> None:
-    """Prepare a Responses API program item, or its output, for the request's format.
+    """Prepare a Responses API `program` item (model-written code that OpenAI runs, and that can
+    call tools), or its output, for the request's format.
 
-    In their own format, both stay in place, around the tool calls that the program made. In other
-    formats, they become an ordinary tool call and result.
+    A Responses request keeps both items as they are. In other formats, they become an ordinary tool
+    call and result.
     """
     if piece.original is not None and piece.original.get("type") in _PROGRAM_ITEMS:
         piece.kind, piece.part = OTHER, piece.original
@@ -268,7 +283,8 @@ def _is_program_item(piece: Piece) -> bool:
 _PROGRAM_ITEMS = (PROGRAM, PROGRAM_OUTPUT)
 _ROLES = {*_SPEAKERS, USER, "tool"}
 _OF_MANY_PROVIDERS = ("openai", "langchain")
-"""Formats that many providers share, so one model's unknown fields may be rejected by another."""
+"""The formats that many providers share. In these, extra fields that one model wrote are not sent
+to another model, whose provider may reject them."""
 _WITH_BLANKS = ("openai", "openai-responses")
 
 _EMPTY_RESULT = f"an empty result sent as {NO_OUTPUT}"
@@ -285,8 +301,9 @@ def _report_empty_result(result: Piece, omitted: Omissions) -> None:
 
 
 def _late_result_turn(result: Piece, target: Target, omitted: Omissions) -> Turn:
-    """Build a turn for a tool result that stays where it arrived, away from its call. Most
-    providers accept such a result only as user text."""
+    """Build a separate turn for a tool result that cannot be placed next to its call, such as a
+    second result of a long-running tool. For most providers, the result is converted to user
+    text."""
     message = result.message
     if target.rules.is_history:
         result.name = target.tool_names.get(result.call_id) or result.name or result.call_id
@@ -309,8 +326,12 @@ def _late_text(result: Piece) -> list[Piece]:
 
 
 def _continued(last: Turn, piece: Piece) -> Turn | None:
-    """Return the turn `last` if the first piece of a new assistant message continues it; else None.
-    The Responses API splits one turn into separate items for reasoning, text and each tool call."""
+    """Return `last`, the previous turn, if the assistant message that starts with `piece` is part
+    of the same model response; else None.
+
+    For example, the Responses API returns the reasoning, text and tool calls of one response as
+    separate items.
+    """
     if last.speaker != ASSISTANT:
         return None
     if last.calls:
@@ -337,8 +358,8 @@ def _pending_reasoning(last: Turn) -> list[Piece]:
 def _finished(
     turns: list[Turn], target: Target, boundary: Boundary, omitted: Omissions
 ) -> GroupedTurns:
-    """Apply the rules that concern the whole sequence of turns, and record its end in
-    `boundary`."""
+    """Make a sequence of turns acceptable to the provider, for example by filling in missing tool
+    results and moving system text. Saves who spoke last in `boundary`, for later messages."""
     rules = target.rules
     if rules.is_history:
         return GroupedTurns([turn for turn in turns if turn.pieces or turn.calls], boundary)
@@ -374,8 +395,8 @@ def _drop_orphaned_reasoning(turns: list[Turn], omitted: Omissions) -> None:
 
 
 def _move_waiting_calls_last(turns: list[Turn], rules: Rules, omitted: Omissions) -> None:
-    """Move the model's last turn to the end, so that the app can append the tool results. Only
-    system text can follow that turn."""
+    """Make the request end with the assistant turn whose tool calls await results, so that the app
+    can append them. System messages after that turn are moved before it, or dropped."""
     last = max(position for position, turn in enumerate(turns) if turn.speaker == ASSISTANT)
     if rules.thinking_bound_to_prefix and any(piece.signature for piece in turns[last].pieces):
         # Moving text before the turn would invalidate its signed thinking.
@@ -435,8 +456,11 @@ def _ends_with(turns: list[Turn], earlier: str) -> str:
 
 
 def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
-    """Drop OpenAI reasoning that precedes a truncated item. The truncated item has lost its id, and
-    OpenAI rejects reasoning without the item that followed it."""
+    """Drop OpenAI reasoning if the text or tool call after it was truncated to fit the budget.
+
+    OpenAI accepts reasoning only together with the item that followed it, and recognizes that item
+    by its id, which truncation removes.
+    """
     is_before_cut = False
     for position in reversed(range(len(turn.pieces))):
         piece = turn.pieces[position]
@@ -455,9 +479,10 @@ def _drop_reasoning_of_cuts(turn: Turn, omitted: Omissions) -> None:
 def _close_calls(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Piece]:
     """Add a placeholder result to each tool call that has no result, except in the last turn.
 
-    Returns the last turn's calls that still wait for the app. A Responses API program is never
-    returned, because the app cannot run it.
+    Returns the last turn's calls that have no result, which the app still has to run.
     """
+    # A `program` of the Responses API is code that OpenAI runs. The app cannot run it, so it gets a
+    # placeholder even in the last turn.
     last = next((turn for turn in reversed(turns) if turn.speaker != SYSTEM), None)
     waiting: list[Piece] = []
     for turn in turns:
@@ -507,11 +532,12 @@ def _changes_tools(turn: Turn) -> bool:
 
 def _place_tool_changes(turns: list[Turn], boundary: Boundary, omitted: Omissions) -> list[Turn]:
     """Move each system turn that adds or removes tools to the next position where Claude accepts
-    it: after a user message, and not before another one.
+    it: after a user message that no other user message directly follows.
 
-    The messages around such a turn have often been evicted, and the turn can neither become user
-    text nor join the system prompt. It is left out until a valid position exists.
+    If there is no such position yet, the turn is left out of this request.
     """
+    # The messages around such a turn have often been evicted, and the turn can neither become user
+    # text nor join the system prompt.
     placed: list[Turn] = []
     held: list[Turn] = []
     follows_user = boundary.has_begun and boundary.turn != (ASSISTANT, False)
@@ -571,8 +597,8 @@ class Calls:
         self._by_approval: dict[str, tuple[Piece, Turn]] = {}
 
     def begin_turn(self) -> None:
-        """Start a new assistant turn. Forgets the used ids if they only have to be unique per
-        turn."""
+        """Start a new assistant turn. If the model needs tool call ids to be unique only within a
+        turn, forget the ids used so far."""
         if self._is_by_turn:
             self._counts.clear()
 
@@ -594,11 +620,11 @@ class Calls:
             self._omitted.add_message(call.message, "renamed", "tool renamed", call.position)
 
     def _keeps_name(self, call: Piece) -> bool:
-        """Whether a call keeps its tool name. A call is renamed exactly when its definition is.
-
-        If the request has no definition, the app sends one itself. A call that arrived in the
-        request's format then keeps any name that may be valid.
-        """
+        """Whether a tool call is sent with its stored tool name, instead of a name that was changed
+        to meet the providers' rules for names."""
+        # A call is renamed exactly when its definition is. If the request has no definition, the
+        # app sends one itself. A call that arrived in the request's format then keeps any name that
+        # may be valid.
         accepted = tool_name(call.name)
         if call.name == accepted or call.name in self._defined:
             return True
@@ -608,11 +634,11 @@ class Calls:
         return is_native and (self._format == "gemini" or not self._rules.strict_tool_names)
 
     def add_result(self, result: Piece) -> bool:
-        """Attach a tool result to the latest call with the same id that has no result yet.
+        """Attach a tool result to the latest call with the same id that has no result yet. A result
+        without a call is dropped.
 
-        Returns True if the result was attached, or dropped because it has no call. Returns False if
-        it must stay where it arrived: it is a further result of a running call, or its call is on
-        another page of a history.
+        Returns False if the caller must place the result itself. That happens for a further result
+        of a long-running tool, and in a page of history that does not include the call.
         """
         calls = self._by_id.get(result.call_id)
         if calls is None or calls[-1][0].results:
@@ -649,12 +675,14 @@ class Calls:
         turn.results = [each for each in turn.results if each is not earlier]
 
     def _with_finalized(self, given: str, calls: _CallsWithTurns | None) -> _CallsWithTurns | None:
-        """Return the calls that a result may answer, when no new call with its id is waiting for
-        it.
+        """Return the tool calls to which a result with the call id `given` may belong, also
+        considering the part of the request that was written earlier. `calls` are the new calls with
+        that id.
 
-        For a finalized call that is still running, returns a substitute. Raises `CrossesBoundary`
-        if the result may belong to any other finalized call.
+        Raises `CrossesBoundary` if the result may have to be inserted into that earlier part.
         """
+        # An earlier call that is still running accepts further results where they arrive, so a
+        # substitute for it is enough.
         boundary = self._boundary
         if boundary.unanswered_calls.count(given):
             raise CrossesBoundary
@@ -693,7 +721,8 @@ class Calls:
             _attach_result(_result_for(call, approval.message, reason, is_error=True), call, turn)
 
     def move_boundary(self) -> None:
-        """Record the tool calls in the boundary. Must run before calls get placeholder results."""
+        """Save the ids of the tool calls seen so far, and which of them lack a result, for use with
+        later messages. Must run before missing results are filled in with placeholders."""
         if not self._by_id:
             return
         boundary = self._boundary
@@ -740,20 +769,24 @@ def _result_for(call: Piece, message: Message, text: str, *, is_error: bool = Fa
 class Arrivals:
     """Adds a note to the conversation that tells the model about tool results that arrived late.
 
-    A late result is placed with its call, before messages that arrived earlier. If the model has
-    answered in the meantime, nothing at the end of the window prompts it to read the result. Many
-    providers also reject a request that ends with an assistant message.
+    Providers require a result to follow its call, so a late result is moved back in the
+    conversation. If the model has spoken since the call, it could overlook the result. The note is
+    a user message at the point where the result arrived.
 
     Invariant: a note does not change when the model's answer to it is appended.
     """
 
+    # The note also keeps the request from ending with an assistant message, which many providers
+    # reject.
+
     def __init__(self, messages: Sequence[Message], boundary: Boundary, omitted: Omissions) -> None:
         self._omitted = omitted
         self._moved: set[int] = set()
-        """The sequence numbers of the messages that were moved before older messages."""
+        """The sequence numbers of the messages that are placed before an older message in the
+        window, as a late tool result is when it is placed next to its call."""
         self.pending: list[Piece] = []
-        """Late results that are not announced yet. The next message decides whether they need a
-        note."""
+        """The tool results that arrived late, and about which the model has not been told yet.
+        Whether it needs a note depends on the next message."""
         lowest: int | None = None
         newest = boundary.newest_seq
         for message in reversed(messages):
@@ -771,8 +804,8 @@ class Arrivals:
         boundary.newest_seq = newest
 
     def note(self, result: Piece, last: Turn) -> None:
-        """Record a result that was attached to its call, and report it if that moved it. `last` is
-        the newest turn."""
+        """Record a tool result that was placed next to its call. Reports the result if it had to be
+        moved there, and remembers it if it arrived late. `last` is the newest turn."""
         is_late = result.message["seq"] in self._moved
         if is_late:
             self.pending.append(result)
@@ -784,12 +817,14 @@ class Arrivals:
     def announce(
         self, turns: list[Turn], following: Message | None = None, speaker: str = ASSISTANT
     ) -> None:
-        """Append a user turn that announces the late results that arrived before the message
-        `following`, or all of them if that is None.
+        """Append a user turn to `turns` that points the model to tool results that arrived late, if
+        it could otherwise overlook them.
 
-        No note is needed if the user speaks next, or if the last turn has tool calls, because the
-        model then reads results anyway.
+        `following` is the next message, from `speaker`, or None at the end of the window. Only
+        results that arrived before that message are covered.
         """
+        # No note is needed if the user speaks next, or if the last turn has tool calls, because the
+        # model then reads results anyway.
         if not self.pending or speaker == SYSTEM:
             return
         seq = None if following is None else following["seq"]

@@ -70,8 +70,8 @@ opened."""
 
 
 ERROR_TEXT = "[the tool reported an error]"
-"""The text that replaces the error flag of a tool result with files. Claude rejects an error result
-that contains anything but text."""
+"""The text that marks a tool result as an error if the result contains files. Claude rejects files
+in a result that has the error flag, so the flag is removed and this text is added."""
 _ERROR_FLAGS = ("is_error", "isError", "status", "errorText")
 _WITH_ERROR_FILES = ("anthropic", "bedrock", "langchain")
 
@@ -92,7 +92,7 @@ class Taken(NamedTuple):
     """The state of a `MediaFilter` after some messages, from which another filter can continue."""
 
     load: Load
-    """The total that the files so far count toward the request's limits."""
+    """The total number of images, documents, pages and bytes in the files so far."""
     citations: "Citations"
     expires_s: float
     """The earliest expiry among the signed URLs so far, in Unix seconds; infinity if there is
@@ -100,7 +100,8 @@ class Taken(NamedTuple):
 
 
 class MediaFilter:
-    """Collects messages in `messages`, replacing the content that the model cannot accept.
+    """Collects a window's messages, and replaces the files and other content that the model cannot
+    accept. Call `add` for each message, and then read `messages`.
 
     `before` is the state after the earlier messages, or None at the start of a window. `repairs` is
     updated in place as messages are added.
@@ -117,15 +118,16 @@ class MediaFilter:
         self._repairs = repairs
         self.messages: list[Message] = []
         self.rewrites = target.rewrites
-        """The window's rewrites (changes to its earlier messages), plus one if files were dropped
-        to meet a limit or because they expired."""
+        """The records of where the window was changed other than by appending, such as by a
+        compaction. Dropping files from earlier messages adds one record."""
         self._format = target.format
         self._omitted = omitted
         self._measure = measure
         self._target = target
         self._is_first = before is None
         self._files: list[tuple[_Location, Load, float]] = []
-        """The files that are kept so far, each with its load and the expiry time of its URL."""
+        """The files that are kept so far, as `(location, size, expiry)`. The expiry is that of the
+        file's signed URL, in Unix seconds, or infinity."""
         self._expires_s = before.expires_s if before else inf
         self._load = before.load if before else Load()
         self._citations = (
@@ -142,8 +144,11 @@ class MediaFilter:
         return Taken(self._load, self._citations, self._expires_s)
 
     def add(self, message: Message) -> None:
-        """Filter the next message, and append it to `messages`. Raises `ChangesWindow` if files
-        must be dropped and this filter did not begin at the start of the window."""
+        """Filter the next message, and append it to `messages`.
+
+        A new message can force older files out of the request. Raises `ChangesWindow` if that
+        happens and this filter holds only the end of the window.
+        """
         index = len(self.messages)
         self.messages.append(message)
         if self._expires_s != inf and self._expires_s <= _time_s(message):
@@ -279,8 +284,11 @@ class MediaFilter:
         self._note_rewrite(newest["seq"] or 0, self.messages[:-1])
 
     def _make_room(self, newest: int) -> None:
-        """Drop the oldest files until each exceeded limit is only half used. Files of the message
-        at index `newest` are dropped only as far as the limit itself requires."""
+        """Drop the oldest files from a request that exceeds a limit, such as the number of images.
+        `newest` is the index of the message that was just added."""
+
+        # Older files are dropped until each exceeded limit is only half used, so that this happens
+        # rarely. The newest message's files are dropped only as far as the limit itself requires.
 
         def relieves(excess: Reason, location: _Location, load: Load, _: float) -> bool:
             share = 1.0 if location.number == newest else 0.5
@@ -319,8 +327,9 @@ class MediaFilter:
                     citations.add_sources(piece.part)
 
     def _send_as_text(self, location: _Location, text: str) -> None:
-        """Replace a file by its text. This is reported only if the message arrived in the request's
-        format; otherwise it is an ordinary part of the conversion."""
+        """Replace a file by the text that it contains."""
+        # The replacement is reported only if the message arrived in the request's format. Otherwise
+        # it is an ordinary part of the conversion.
         is_native = source_format(location.piece.message) == self._format
         why = Reason("converted", "a file of text is sent as text") if is_native else None
         self._replace(location, _text(text), why)
@@ -471,13 +480,13 @@ class Citations(msgspec.Struct, array_like=True):
             self._next_seq = seq + 1
 
     def lose(self, piece: Piece) -> None:
-        """Record a dropped file. The author of a later citation may have seen it, so if it is a
-        document, the indexes in citations can no longer be trusted."""
+        """Record that a file was dropped from the request. Citations refer to documents by
+        position, so after a dropped document, their numbers can no longer be trusted."""
         self._has_lost = self._has_lost or (piece.media is not None and piece.media.kind == "file")
 
     def add_sources(self, part: Part) -> None:
-        """Record a part that is sent if it can be cited. For a tool result, record the sources in
-        it."""
+        """Record the documents and search results in a message part or tool result, so that later
+        citations can be checked against them."""
         output = (
             part.get("output", part.get("content")) if part["type"] == "tool_result" else [part]
         )
@@ -512,8 +521,8 @@ class Citations(msgspec.Struct, array_like=True):
         return (source,)
 
     def checked(self, piece: Piece) -> Part:
-        """Return the piece's part with its citations renumbered, and without those whose source is
-        gone. Returns the same object if nothing changes."""
+        """Return a text part with its citations updated for the current window: renumbered, or
+        removed if the cited source is gone. Returns `piece.part` itself if nothing changes."""
         part = piece.part
         if piece.kind != TEXT or len(part) == 2:
             return part
@@ -531,8 +540,8 @@ class Citations(msgspec.Struct, array_like=True):
         return part if kept == given else self._with_citations(piece, cited, name, kept)
 
     def _with_citations(self, piece: Piece, cited: Part, name: str, kept: list[Any]) -> Part:
-        """The text part with `kept` as its citations, in the field `name`. `cited` is Bedrock's
-        `citationsContent`, which is empty in other formats."""
+        """Return a text part with its citations replaced by `kept`. `name` is the field that holds
+        them. `cited` is Bedrock's `citationsContent` object, and is empty in other formats."""
         part = piece.part
         if cited and kept:
             return {**part, "bedrock": {"citationsContent": {**cited, name: kept}}}
@@ -575,8 +584,11 @@ class Citations(msgspec.Struct, array_like=True):
     def _index(
         self, sources: tuple[_Source, ...], given: int, citation: Part, message: Message
     ) -> int | None:
-        """Return the current index of the source that a citation refers to by the index `given`.
-        Returns None if the source is gone, or cannot be identified with certainty."""
+        """Return the position in `sources` of the document or search result that a citation refers
+        to. `given` is the position that the model wrote, which may be out of date.
+
+        Returns None if the source is gone, or cannot be identified with certainty.
+        """
         if 0 <= given < len(sources) and self._has_same_sources(message):
             return given
         by_text, by_title = _matching_sources(sources, citation)
@@ -585,7 +597,9 @@ class Citations(msgspec.Struct, array_like=True):
         return by_title[0] if len(by_title) == 1 else None
 
     def _has_same_sources(self, message: Message) -> bool:
-        """Whether the sources before a message are still exactly those that its author saw."""
+        """Whether the window before a message is known to contain the same documents and search
+        results as when the model wrote the message, so that its citations are still numbered
+        correctly."""
         if self._has_lost:
             return False
         seq = message["seq"]
@@ -595,8 +609,12 @@ class Citations(msgspec.Struct, array_like=True):
 
 
 def _matching_sources(sources: Sequence[_Source], citation: Part) -> tuple[list[int], list[int]]:
-    """The indexes of the sources with the citation's title: first the texts that contain the
-    quote, then the files, which can only be matched by title."""
+    """Find the sources that a citation may refer to, and return their indexes as
+    `(by_text, by_title)`.
+
+    `by_text` lists the sources with the cited title that contain the cited passage. `by_title`
+    lists the files with that title whose text is unknown, such as PDFs.
+    """
     title = string_or_empty(citation.get("document_title") or citation.get("title"))
     address = string_or_empty(citation.get("source"))
     cited_text = _joined(citation.get("cited_text") or citation.get("sourceContent"))
@@ -632,13 +650,15 @@ _SUMMARY_FORMATS = {"anthropic": "anthropic", "openai": "openai-responses"}
 def as_model_reads(
     messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
 ) -> Sequence[Message]:
-    """Return the messages, adapted if the model cannot read the newest provider summary among them.
+    """Return the messages, adapted if they contain a summary from a provider's own compaction (a
+    `compaction` block or item) that this model cannot read.
 
-    A provider summary is Claude's `compaction` block or OpenAI's `compaction` item. Its provider
-    ignores the messages before it, so the window counts no tokens for them. Any other provider
-    would read those messages, so they are dropped for it. Claude's summary then becomes plain text,
-    and OpenAI's is dropped. Raises `ChangesWindow` if that affects finalized messages.
+    The messages that the summary stands for are then dropped. Claude's summary becomes plain text,
+    and OpenAI's, which is encrypted, is dropped. Raises `ChangesWindow` if this affects a part of
+    the request that was written earlier.
     """
+    # A provider ignores the messages before its own summary, so the window counts no tokens for
+    # them. Any other provider would read them, and the request could exceed the budget.
     found = _newest_summary(messages)
     if found is None:
         return messages
@@ -674,8 +694,9 @@ def _reads_summary(target: Target, message: Message, part: Part) -> bool:
 
 
 def _with_summary_as_text(message: Message, position: int, omitted: Omissions) -> Message:
-    """The message from its summary part onward. Claude's summary becomes ordinary text. OpenAI's
-    is encrypted, so it is dropped."""
+    """Return a message with the provider's compaction summary at `position` converted to plain
+    text, and the parts before it emptied. OpenAI's summary is encrypted, so it is dropped
+    instead."""
     part = message["parts"][position]
     # Blank parts replace those before the summary, so that the indexes in `omitted` stay correct.
     parts = [{"type": "text", "text": ""}] * position + message["parts"][position:]
@@ -688,7 +709,8 @@ def _with_summary_as_text(message: Message, position: int, omitted: Omissions) -
 
 
 def _newest_summary(messages: Sequence[Message]) -> tuple[int, int] | None:
-    """Return the message index and part index of the newest provider summary, or None."""
+    """Return `(message index, part index)` of the newest summary that a provider's own compaction
+    wrote, or None."""
     for index in reversed(range(len(messages))):
         found = None
         for position, part in enumerate(messages[index]["parts"]):

@@ -101,9 +101,13 @@ def instructions_message(instructions: str | list[dict[str, Any]]) -> Message:
 
 
 def take_instructions(grouped: GroupedTurns) -> dict[str, str]:
-    """Remove the instructions' turn from `grouped`, and return it as the `instructions` field of a
-    Responses API request. Includes any system text that was merged into that turn. Returns an empty
-    dict if the first turn is not the instructions, or contains more than text."""
+    """Move the app's instructions out of the turns, and return them as `{"instructions": text}` for
+    a Responses API request.
+
+    Returns an empty dict, and changes nothing, unless the first turn holds the instructions and
+    contains only text.
+    """
+    # Any system text that was merged into that turn is moved too.
     pieces = grouped.turns[0].pieces if grouped.turns else []
     if not pieces or "setting" not in pieces[0].message or any(p.kind != TEXT for p in pieces):
         return {}
@@ -156,18 +160,22 @@ def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
 
 
 def deferring_format(tools: list[Json] | dict[str, Json]) -> str:
-    """Return the format in which the functions with `defer_loading` are hidden from the model until
-    a tool search finds them. Returns "" if no function is deferred."""
+    """Return the format, "anthropic" or "openai-responses", of the tools that are marked
+    `defer_loading`; "" if there are none.
+
+    A request in that format hides those tools from the model until a tool search finds them.
+    """
     read = read_tools(tools)
     found = (t.formats for t in read for f in t.functions if f.others.get("defer_loading"))
     return next((each[0] for each in found if each in (("anthropic",), (RESPONSES,))), "")
 
 
 def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[Json]:
-    """Return the content of the tool definitions that a model reads, for `tokens.count_tools`.
+    """Return the parts of the tool definitions that a model reads, so that their tokens can be
+    counted.
 
-    If `format` is the tools' `deferring_format`, deferred functions are left out, because they cost
-    no tokens until a tool search finds them.
+    Tools that are defined in `format` and marked `defer_loading` are left out, because the provider
+    hides them from the model until a tool search finds them.
     """
     found = []
     for tool in read_tools(tools):
@@ -182,8 +190,9 @@ def definitions(tools: list[Json] | dict[str, Json], format: str = "") -> list[J
 
 
 def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
-    """Return the `definitions` of Claude's deferred tools, which the model reads only where a
-    `tool_reference` block names them."""
+    """Return the definitions of the Claude tools that are marked `defer_loading`, for token
+    counting. The model reads such a definition only after a `tool_reference` block has loaded
+    it."""
     deferred = [
         tool.given
         for tool in read_tools(tools)
@@ -193,9 +202,10 @@ def deferred_definitions(tools: list[Json] | dict[str, Json]) -> list[Json]:
 
 
 def referenced_tools(block: Any) -> set[str]:
-    """Return the names of the deferred tools that a content block loads for Claude. The block can
-    be the result of a tool search (the app's or Anthropic's), a `tool_addition`, or a `compaction`
-    that contains such additions."""
+    """Return the names of the tools that a Claude content block loads by `tool_reference`, at any
+    depth. The result of a tool search is such a block."""
+    # The search may be the app's or Anthropic's. A `tool_addition` loads tools too, and so does a
+    # `compaction` that contains such additions.
     if isinstance(block, list):
         return {name for each in block for name in referenced_tools(each)}
     if not isinstance(block, dict) or block.get("type") == "tool_removal":
@@ -226,7 +236,7 @@ def write_tools(
     tools: list[Json] | dict[str, Json], format: str, unchanged: Set[str], omitted: Omissions
 ) -> Json:
     """Return the request fields that define the tools in `format`; empty if no tool can be sent.
-    `unchanged` is the result of `unchanged_names`."""
+    `unchanged` names the functions whose definitions need no conversion."""
     shape, read = _SHAPES.get(format, format), read_tools(tools)
     is_unchanged = [
         shape in tool.formats and all(function.name in unchanged for function in tool.functions)
@@ -262,8 +272,12 @@ def _request_fields(written: list[Json], shape: str) -> Json:
 
 
 def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[str, str]:
-    """Map each function's name in the request, as `write_tools` writes it, to the app's name for
-    it. Converted functions with a namespace are not included."""
+    """Map each function's name in the request to the name that the app gave it. The two differ if
+    providers would reject the app's name.
+
+    `unchanged` names the functions whose definitions are sent as they are.
+    """
+    # Converted functions with a namespace are not included.
     names = {name: name for name in unchanged}
     for tool in read_tools(tools):
         for function in tool.functions:
@@ -274,7 +288,8 @@ def app_names(tools: list[Json] | dict[str, Json], unchanged: Set[str]) -> dict[
 
 
 def count_breakpoints(written: Json) -> int:
-    """Count the cache breakpoints in the result of `write_tools`."""
+    """Count the cache breakpoints in a request's tool definitions. `written` holds the request's
+    `tools` or `toolConfig` field."""
     tools = written.get("toolConfig", written).get("tools")
     if not isinstance(tools, list):
         return 0
@@ -424,8 +439,11 @@ def _without(fields: Json, *names: str) -> Json:
 def _converted_tool(
     tool: Tool, position: int, format: str, names: set[str], omitted: Omissions
 ) -> list[Json]:
-    """The tool's functions as definitions in `format`. Adds their names to `names`, and reports
-    all losses under the tool's `position` in the setting."""
+    """Convert one entry of the `tools` setting into function definitions in `format`.
+
+    `names` holds the function names used so far, and is extended. Whatever the conversion loses is
+    reported in `omitted` under `position`, the entry's index.
+    """
     shape = _SHAPES.get(format, format)
     losses: list[Reason] = []
     if tool.hosted:
@@ -442,8 +460,11 @@ def _converted_tool(
 def _converted(
     function: Function, tool: Tool, shape: str, names: set[str], losses: list[Reason]
 ) -> Json | None:
-    """Convert a function's definition to the format `shape`; None if its name is already in
-    `names`. Adds the name to `names`, and appends all that the conversion loses to `losses`."""
+    """Convert a function's definition to the format `shape`, and append what it loses to `losses`.
+
+    `names` holds the function names used so far, and is extended. Returns None if the function's
+    name is already taken.
+    """
     name = _sent_name(function)
     if name in names:
         losses.append(
@@ -464,7 +485,8 @@ def _converted(
 
 
 def _sent_name(function: Function) -> str:
-    """Return a converted function's name in the request, which its tool calls use too."""
+    """Return the name under which a converted function is sent: prefixed with its namespace, if
+    any, and changed where necessary so that all providers accept it."""
     return qualified_name(function.others.get("namespace"), function.name)
 
 

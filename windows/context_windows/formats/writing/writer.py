@@ -81,39 +81,46 @@ class ProviderWindow(NamedTuple):
     waits_for: Sequence[str] = ()
     """The ids, as written in `body`, of the tool calls at the end that have no result yet."""
     waiting_calls: Sequence[dict[str, Any]] = ()
-    """The tool calls that have no result yet, as `{"id", "name", "input"}`. These are the ids and
-    names that the app uses; `body` has different ones if the provider would reject them."""
+    """The tool calls that the app still has to run, as `{"id", "name", "input"}`.
+
+    The ids and names are the app's own. The request may use different ones, if the provider would
+    reject these.
+    """
     ends_with: str = ""
     """The last speaker, ignoring trailing system text: "user" (which includes tool results) or
     "assistant". It is "system" if there is only system text, and "" if there are no messages."""
 
 
 class Written(msgspec.Struct, frozen=True):
-    """A consecutive section of a written request. It may share objects with the stored messages, so
-    it must not be mutated."""
+    """One section of a request that is built incrementally: some of its messages, and possibly
+    fields such as `tools`. It may share objects with stored messages, so it must not be mutated."""
 
     fields: dict[str, Any] = {}
     """The request's fields other than its list of messages, such as `system` and `tools`. Each
     field appears in only one section of a request."""
     elements: list[Any] = []
-    """This section's entries in the request's list of messages, which `Writer.list_name` names."""
+    """This section's entries for the request's list of messages (`messages`, `input` or
+    `contents`)."""
     omitted: list[dict[str, Any]] = []
     """The content that was dropped, changed or added in this section. See `ProviderWindow`."""
 
 
 class Step(msgspec.Struct, frozen=True):
-    """The result of one `Writer.write`: newly finalized output, and the request's provisional
-    end."""
+    """The result of one `Writer.write`, in two sections: `finalized` is output that later requests
+    can reuse, and `rest` is the end of the request, which must be written again next time."""
 
     writer: "Writer"
-    """The writer's state after the finalized messages. Use it for the next `write`."""
+    """The writer to use for the next `write`. It continues after the first `finalized_messages`
+    messages, whose output is reused."""
     finalized_messages: int
-    """The number of the given messages that are now finalized. The last message never is."""
+    """How many of the given messages have output that later requests can reuse. Leave them out of
+    the next `write`. The last message is never among them."""
     finalized: Written
-    """The newly finalized output, to be appended to the finalized output of earlier steps. It can
-    contain fields, such as `tools`, even if no message was finalized."""
+    """The new output that later requests can reuse. Append it to the reusable output of earlier
+    steps. It can contain fields, such as `tools`, even if it contains no messages."""
     rest: Written
-    """The output for the messages that are not finalized. The next step replaces it."""
+    """The end of the request: the output for the newest messages, which may still change when more
+    messages arrive. The next `write` produces it again."""
     waits_for: Sequence[str] = ()
     """The ids, as written in the request, of the tool calls at its end that have no result yet."""
     waiting_calls: Sequence[dict[str, Any]] = ()
@@ -123,19 +130,19 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class _Run(msgspec.Struct):
-    """The output for a consecutive run of messages, before cache breakpoints are limited or
-    added."""
+    """The converted output for a batch of consecutive messages, before cache breakpoints are added
+    or removed."""
 
     writer: "Writer"
-    """The writer's state after the run's messages."""
+    """The writer that continues after this batch of messages."""
     grouped: GroupedTurns
     body: dict[str, Any]
     omitted: Omissions
 
 
 class _Saved(msgspec.Struct, array_like=True):
-    """The serialized state of a `Writer`. It leaves out all that `begin` can recreate, and stores a
-    checksum instead of the tool call ids in `Boundary.calls`."""
+    """The state of a `Writer` in the form that is serialized. To stay small, it leaves out the
+    settings and the tool call ids, which the caller supplies again when restoring the writer."""
 
     rewrites: tuple[Rewrite, ...]
     boundary: Boundary
@@ -161,12 +168,13 @@ class Writer(msgspec.Struct, frozen=True):
     _repairs: Repairs
     _taken: Taken | None = None
     _instructions: Message | None = None
-    """The `instructions` setting as a system message; None once it is finalized."""
+    """The `instructions` setting as a system message; None if this writer's position is already
+    past it."""
     _tools: Written | None = None
-    """The written tool definitions; None once the first step has returned them."""
+    """The request's tool definitions; None once the first `write` has returned them."""
     _unplaced: frozenset[Entry] = frozenset()
-    """The entries of `omitted` for messages without a sequence number, such as summaries. They are
-    listed last, without duplicates."""
+    """The changes to report in `omitted` for messages that have no sequence number, such as
+    summaries. They are collected here, and listed once at the end of the report."""
     _breakpoints: Breakpoints = Breakpoints()
 
     @property
@@ -187,8 +195,11 @@ class Writer(msgspec.Struct, frozen=True):
         return 1500 + self._boundary.size_bytes + sources + instructions
 
     def saved(self) -> bytes | None:
-        """Serialize the state after a finalized message, for `restored`. Returns None if the state
-        contains message content, namely the titles and texts of citable documents."""
+        """Serialize this writer's state, so that `restored` can continue from the same position.
+
+        Returns None if the earlier messages contain documents or search results that can be cited,
+        because the state would then include their text.
+        """
         if self._taken and self._taken.citations.has_sources:
             return None
         saved = _Saved(
@@ -223,9 +234,12 @@ class Writer(msgspec.Struct, frozen=True):
         )
 
     def write(self, messages: Sequence[Message], finalize_max: int | None = None) -> Step | None:
-        """Write the messages that follow this writer's position, and finalize at most
-        `finalize_max` of them. Returns None if they would change output that is already
-        finalized."""
+        """Convert the messages that follow this writer's position into the request's format.
+
+        The result separates the output that later requests can reuse, for at most `finalize_max`
+        messages, from the rest. Returns None if the messages would change output that was returned
+        for reuse earlier; the caller must then start over with `begin`.
+        """
         last = max(0, len(messages) - 1)
         last = last if finalize_max is None else min(last, finalize_max)
         if self.format == PARTS:
@@ -250,7 +264,8 @@ class Writer(msgspec.Struct, frozen=True):
             return None
 
     def _run(self, messages: Sequence[Message]) -> _Run:
-        """Convert messages as if the window ended with them. Raises `CrossesBoundary`."""
+        """Convert messages to the request's format, as if the window ended with them. Raises
+        `CrossesBoundary` if they would change output that was written earlier."""
         target, boundary, omitted = self._target, copy(self._boundary), Omissions()
         messages = as_model_reads(messages, target, boundary, omitted)
         repairs = copy(self._repairs)
@@ -270,8 +285,12 @@ class Writer(msgspec.Struct, frozen=True):
         return _Run(replace(writer, _breakpoints=self._breakpoints), grouped, body, omitted)
 
     def _step(self, count: int, finalizing: _Run | None, end: _Run) -> Step:
-        """Build a `Step` from the run to finalize, which has `count` messages, and the run after
-        it. Raises `CrossesBoundary`."""
+        """Combine two converted batches of messages into the result of `write`.
+
+        `finalizing` covers the first `count` messages, whose output will be reused, and `end`
+        covers the rest. Raises `CrossesBoundary` if cache breakpoints in reused output would have
+        to change.
+        """
         room = self._room
         breakpoint_blocks = finalizing.grouped.breakpoint_blocks if finalizing else ()
         if breakpoint_blocks or end.grouped.breakpoint_blocks or room.most < CACHE_BREAKPOINTS_MAX:
@@ -300,8 +319,11 @@ class Writer(msgspec.Struct, frozen=True):
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
-        """Add cache breakpoints to the bodies of both runs, in place. Returns the state after
-        `finalizing`. Raises `CrossesBoundary`."""
+        """Add cache breakpoints, in place, to the output that will be reused (`finalizing`) and to
+        the output after it (`end`). Returns the state of the breakpoints between the two.
+
+        Raises `CrossesBoundary` if a breakpoint in reused output would have to change.
+        """
         name, is_first = self.list_name, not self._boundary.has_begun
         first = (finalizing or end).body
         system = [{"role": SYSTEM, "content": first["system"]}] if first.get("system") else []
@@ -318,9 +340,13 @@ class Writer(msgspec.Struct, frozen=True):
         return breakpoints
 
     def _written(self, run: _Run) -> tuple[Written, frozenset[Entry]]:
-        """Return the output of a run that starts at this writer's position, and all entries of
-        `omitted` so far that have no sequence number. The other entries are in the output, sorted
-        by message, so that their order does not depend on where the window was split."""
+        """Package a converted batch of messages as a section of the request.
+
+        Also returns the changes reported so far for messages without a sequence number, such as
+        summaries. The caller lists these at the end of `omitted`.
+        """
+        # The other entries are sorted by message, so that their order does not depend on where the
+        # window was split.
         elements = run.body.pop(self.list_name)
         fields = {} if self._boundary.has_begun else run.body
         if not (entries := run.omitted.entries()):
@@ -331,7 +357,8 @@ class Writer(msgspec.Struct, frozen=True):
 
 
 _WITH_BREAKPOINTS = ("anthropic", "bedrock")
-"""The formats whose dialects list the app's cache breakpoints, so that these can be limited."""
+"""The formats in which the app's own cache breakpoints are counted, and removed if they exceed the
+provider's limit."""
 
 
 def begin(
@@ -395,7 +422,8 @@ def _tool_fields(
 
 
 def _rules_for_tools(rules: Rules, format: str, tool_fields: dict[str, Any]) -> Rules:
-    """The rules, restricted to the kinds of tool calls that the request's definitions allow."""
+    """Return the rules, adjusted so that the request contains no kind of tool call that its tool
+    definitions (`tool_fields`) do not allow."""
     if format == "bedrock" and not tool_fields:
         return dataclasses.replace(rules, tools=False)  # Tool calls require a `toolConfig`.
     if format == "openai":
@@ -448,7 +476,8 @@ def _listed(entries: Iterable[Entry]) -> list[dict[str, Any]]:
 
 
 def _for_app(call: Piece, target: Target) -> dict[str, Any]:
-    """Describe a waiting tool call with the id and the tool name that the app uses."""
+    """Describe a tool call that the app must run, as `{"id", "name", "input"}`. The id and the name
+    are the app's own, even if the request uses different ones."""
     pieces = to_pieces({**call.message, "parts": [call.part]})
     stored = next(piece for piece in pieces if piece.kind == CALL)
     value = anthropic.input_object(stored.value)
