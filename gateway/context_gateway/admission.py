@@ -36,29 +36,30 @@ BODY_BYTES_MAX = 64 << 20
 WAIT_S = 120.0
 """How many seconds a request may wait for memory before it fails with status 503."""
 READ_S, READ_PAUSE_S = 60.0, 15.0
-"""How many seconds a caller may take to send a request body, and the longest pause allowed."""
+"""Two timeouts in seconds for receiving a request body: `READ_S` for the whole body, and
+`READ_PAUSE_S` for any pause within it."""
 
 VALUE_BYTES, REQUEST_BYTES = 100, 50_000
-"""The estimated memory overhead of one decoded JSON value (excluding its text), and of one request
-(excluding its body)."""
+"""Two estimates of memory overhead in bytes: `VALUE_BYTES` for each decoded JSON value, on top of
+its text, and `REQUEST_BYTES` for each request, on top of its body."""
 ANSWER_COPIES = 8
-"""How many copies of a model's output are budgeted for. The final events of a response repeat the
-text several times."""
+"""The bytes of memory reserved for each byte of a model's output. The factor is high because the
+final events of a Responses API stream repeat the whole text several times."""
 
 SMALL_BYTES, LARGE_BYTES = 64 << 10, 2 << 20
-"""The size thresholds between small, medium and large requests.
-
-Each class has one worker thread. So no request waits for a much larger one, and only one large
-request at a time holds the copies that fitting makes. The first `SMALL_BYTES` of a body are read
-without waiting for memory, because the connection's buffer holds that much anyway.
-"""
+"""The sizes that classify requests: small up to `SMALL_BYTES`, large above `LARGE_BYTES`, and
+medium in between. Each class has its own worker thread, so no request waits for a much larger
+one."""
 
 Result = TypeVar("Result")
 
+# With one thread per class, only one large request at a time holds the copies that fitting makes.
 _THREADS = [ThreadPoolExecutor(1, name) for name in ("small", "medium", "large")]
+# The first five start such a character in UTF-8. The last two start its JSON escape, after `weigh`
+# has replaced the backslash with 0x80.
 _BEYOND_16_BITS = (b"\xf0", b"\xf1", b"\xf2", b"\xf3", b"\xf4", b"\x80ud", b"\x80uD")
-"""The byte patterns that start a character above U+FFFF, such as an emoji: in UTF-8, and as a JSON
-escape whose backslash `weigh` has replaced with 0x80."""
+"""The byte patterns that reveal a character above U+FFFF, such as an emoji, in JSON text. One such
+character makes Python use four bytes for every character of its string."""
 _libc = ctypes.CDLL(None)
 
 
@@ -67,8 +68,8 @@ class Weight(NamedTuple):
 
     values: int
     size_bytes: int
-    """The memory of the decoded document plus one copy of its longest string, because fitting
-    copies one string at a time."""
+    """The estimated peak memory in bytes for working with the decoded document: the document
+    itself, plus a temporary copy of its longest string."""
 
 
 class _Pool:
@@ -140,9 +141,11 @@ class _Lease:
     """The bytes reserved from the pool. Reset to 0 when the request ends."""
     used_bytes: int = 0
     decoded_bytes: int = 0
-    """The memory of the decoded request body, which stays reserved until the request ends."""
+    """The estimated size in bytes of the decoded request body, which stays reserved until the
+    request ends."""
     recording: "asyncio.Task[None] | None" = None
-    """A background task that keeps this memory reserved until it finishes."""
+    """The background task that saves this request's chat to the store, if any. The request's memory
+    stays reserved until that task finishes."""
 
 
 _lease: ContextVar[_Lease | None] = ContextVar("lease", default=None)
@@ -273,8 +276,8 @@ def hold(size_bytes: int) -> None:
 
 @contextmanager
 def briefly() -> Iterator[None]:
-    """Treat the memory that `hold` charges inside this block as temporary. After the block, the
-    current request can reuse that part of its reservation."""
+    """Wrap code that loads data only temporarily in this context manager. On exit, the memory used
+    inside it no longer counts against the current request."""
     before = used_bytes()
     yield
     if lease := _lease.get():
@@ -282,11 +285,10 @@ def briefly() -> Iterator[None]:
 
 
 def release_copies() -> None:
-    """Release the memory reserved for the current request's window, once the window has been sent.
-
-    The decoded body stays reserved, for a retry and for recording the chat. A large request
-    releases nothing, because recording it makes large copies.
-    """
+    """Release the memory reserved for the current request's prompt, after it was sent to the model.
+    The memory for the decoded request body stays reserved."""
+    # The body is still needed for a retry and for saving the chat. A large request releases
+    # nothing, because saving its chat makes large copies.
     if (lease := _lease.get()) and lease.taken_bytes and lease.decoded_bytes <= LARGE_BYTES:
         kept = REQUEST_BYTES + lease.decoded_bytes
         lease.pool.give_back(lease.key_id, lease.taken_bytes - kept)
@@ -294,7 +296,8 @@ def release_copies() -> None:
 
 
 def keep_memory_for(recording: asyncio.Task[None]) -> None:
-    """Keep the current request's memory reserved until the background task `recording` ends too."""
+    """Keep the current request's memory reserved until `recording`, the background task that saves
+    its chat to the store, has also ended."""
     if lease := _lease.get():
         lease.recording = recording
 
@@ -337,11 +340,7 @@ async def in_thread_if_large(work: Callable[[], Result]) -> Result:
 
 def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
     """Estimate the number of values in a JSON document and its decoded size, without decoding it.
-
-    With more than `values_max` values, the result may be a much rougher upper bound. The estimate
-    accounts for Python's strings: one character beyond Latin-1 makes every character of its string
-    take two bytes, and one emoji makes them take four.
-    """
+    With more than `values_max` values, the result may be a much rougher upper bound."""
     plain = bytes(json).replace(b"\\\\", b"__").replace(b'\\"', b"__").replace(b"\\u", b"\x80u")
     # Each value may have four quotes: two for its name, and two for its text.
     pieces = plain.split(b'"', quotes_max := 4 * values_max + 4)
@@ -349,6 +348,8 @@ def weigh(json: bytes | bytearray, values_max: int = 1 << 18) -> Weight:
         return Weight(len(json), VALUE_BYTES * len(json))
     values = sum(map(b"".join(pieces[::2]).count, b"[{,"))
     texts = pieces[1::2]
+    # In a Python string, one character beyond Latin-1 makes every character take two bytes, and one
+    # emoji makes them take four.
     wide = [(len(text), _width(text)) for text in filterfalse(bytes.isascii, texts)]
     longest = max([max(map(len, texts), default=0), *starmap(mul, wide)])
     more = sum([length * (width - 1) for length, width in wide])
@@ -383,6 +384,7 @@ async def _with_timeouts(pieces: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
 
 def _counted(body_bytes: int) -> int:
     """Return how many bytes of a body count against the memory budget for reading bodies."""
+    # The start of a body is free, because the connection's buffer holds that much anyway.
     return max(0, body_bytes - SMALL_BYTES)
 
 
@@ -391,13 +393,12 @@ def _width(text: bytes) -> int:
 
 
 def _release_memory() -> None:
-    """Collect garbage, and return free memory to the operating system.
-
-    Neither happens soon enough by itself. An exception's traceback keeps its request in a reference
-    cycle, and Python triggers collections by object count, not by bytes. glibc then keeps the
-    memory that small objects freed, and maps additional memory for large ones.
-    """
+    """Collect garbage and return free memory to the operating system, because neither Python nor
+    glibc does so soon enough after large requests."""
+    # An exception's traceback keeps its request in a reference cycle, and Python triggers
+    # collections by object count, not by bytes.
     gc.collect()
+    # glibc keeps the memory that small objects freed, and maps additional memory for large ones.
     if hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(0)
 

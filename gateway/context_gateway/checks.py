@@ -1,4 +1,5 @@
-"""Rejects windows that lack something essential, so that the model's answer would be misleading."""
+"""Rejects a request if its window lacks something essential, such as the user's last question or an
+attached file. The model's answer would otherwise be misleading."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

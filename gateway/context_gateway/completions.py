@@ -30,8 +30,12 @@ from context_windows import FittedWindow
 
 
 class Completion:
-    """Handles one Chat Completions request: fits the messages, relays the model server's response,
-    and records the chat. `api_key` is the caller's key, and `tenant` is None without a store."""
+    """Handles one Chat Completions request: fits the messages into a window, relays the model
+    server's response, and saves the chat to the store.
+
+    `api_key` is the caller's key. `tenant` is that key's access to the store, or None if the
+    gateway has no store.
+    """
 
     def __init__(
         self,
@@ -52,7 +56,8 @@ class Completion:
         self._named: Json | None = None
         self._limits = ModelLimits()
         self._tokens = self._left_out_tokens = 0
-        """The size of the last prompt in tokens, and the tokens of history left out of it."""
+        """Two token counts for usage reports: `_tokens` is the size of the last prompt, and
+        `_left_out_tokens` is the size of the history that was left out of it."""
 
     async def replies(self) -> AsyncGenerator[Reply, None]:
         """Call the model, and yield its server's response in fragments. Raises `ApiError`."""
@@ -153,7 +158,8 @@ class Completion:
         return last.get("role") == "user" and is_last_message_cut(window)
 
     def _note(self, answer: Answer) -> None:
-        """Count the answer's token usage, and record the chat if the model finished the answer."""
+        """Add the answer's token usage to the metrics, and save the chat to the store, if there is
+        one. For an unfinished answer, the store receives only the usage."""
         request, services = self._request, self._services
         bill = bill_for(answer, request.model, self._tokens, self._left_out_tokens)
         services.metrics.count_tokens(bill)
@@ -175,8 +181,9 @@ def _report(window: FittedWindow[Json], *, is_without_images: bool) -> dict[str,
 
 
 class _Reader:
-    """Extracts the assistant message from the bytes of a response, either a stream or one JSON
-    object. If memory runs out, reading stops: the response is still relayed, but not recorded."""
+    """Extracts the assistant message from the bytes of a Chat Completions response, streamed or
+    not, so that it can be saved to the store. If memory runs out, it gives up without raising an
+    error."""
 
     def __init__(self) -> None:
         self._answer = Answer()

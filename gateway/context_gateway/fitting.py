@@ -27,37 +27,40 @@ from context_windows import (
 from contextstore import Unavailable
 
 POLICY_S = 5.0
-"""How many seconds a policy read from the store is cached."""
+"""How many seconds the gateway caches a window policy (a strategy with its settings) that it has
+read from the store."""
 
 BUDGET_MAX = 10_000_000
-"""The largest token budget that the store accepts. It is used when nothing may be dropped."""
+"""The largest token budget that the store accepts. The gateway passes it to mean "no limit"."""
 
 ITEMS_MAX = 10_000
 """The maximum number of messages in a window."""
 
 _SUMMARIZING = ("summarize", "webhook")
-"""The strategies that write summaries, which only the store can run."""
+"""The names of the window strategies that replace old messages with a summary. They need the store,
+so the gateway uses `auto` instead when it builds a window itself."""
 
 _CHAT: Json = {"format": "openai", "cache_marks": False}
 _OF_POLICY = ("instructions", "tools", "tokenizer", "trigger_ratio", "target_ratio")
 
 
 class Fitter:
-    """Fits histories into windows with the gateway's policy. Errors of the library are raised as
-    `ApiError`."""
+    """Fits chat histories into windows by calling the library's `fit` with the gateway's configured
+    strategy. Errors of the library are raised as `ApiError`."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._cache = Cache(settings.memory_bytes // 20)
         self._policies = WeakKeyDictionary[Tenant, tuple[Json | None, float]]()
-        """Each API key's cached policy, with the monotonic time at which it was read."""
+        """The window policy that was last read from the store for each API key, with the monotonic
+        time of that read."""
 
     async def named_policy(self, tenant: Tenant | None, *, may_wait: bool = True) -> Json | None:
-        """Return the policy set by `--policy`, or else the store's default policy, or None.
+        """Return the policy (the strategy and settings for building windows) for an API key.
 
-        The result is in the format of the store's API. While the store is unavailable, the last
-        policy read is used. If none was read yet and `may_wait` is false, None is returned instead
-        of waiting for the store.
+        This is the `--policy` option if set, or else the store's default policy, or else None. If
+        the store is unavailable, the last known policy is returned. `may_wait` permits waiting for
+        the store when no policy is known yet.
         """
         if tenant is None or "strategy" in (self._settings.policy or {}):
             return self._settings.policy
@@ -74,7 +77,7 @@ class Fitter:
     async def fit(
         self, history: Sequence[Json], named: Json | None, **given: object
     ) -> FittedWindow[Json]:
-        """Fit `history` with the policy `named`, which comes from `named_policy`.
+        """Fit `history` into a window, using the strategy and settings of the policy `named`.
 
         `given` are arguments for the library's `fit`, and override the policy's settings. Without a
         `budget`, the window has no size limit.
@@ -139,8 +142,8 @@ def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
 
 
 def recorded_settings(model: str, limits: ModelLimits, named: Json | None) -> Json:
-    """Return the settings for creating a recorded chat in the store. They mirror the gateway's
-    settings, so that the console shows approximately the window that the model received."""
+    """Return the window settings with which a copy of a chat is saved in the store. They mirror the
+    gateway's settings, so that the web console shows about the window that the model received."""
     return {
         "token_budget": min(budget_within(limits, named) or BUDGET_MAX, BUDGET_MAX),
         "policy": chosen_policy(named),

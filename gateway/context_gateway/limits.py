@@ -5,13 +5,10 @@
         ...
 
 If no limit is known, the model receives the whole history until its server rejects a request. After
-any 400 or 413, the request is retried with a smaller prompt.
+a 400 or 413, the request is retried with a smaller prompt.
 
-A limit that worked is remembered for an hour, but only for that chat, because a caller can
-influence an error: the server may quote the request, and some texts have more tokens than we count.
-So a learned limit applies only to requests that contain the whole rejected request, and that would
-be rejected too. Nothing else changes a budget, which keeps the start of each window stable for the
-prompt cache.
+The limit that worked is remembered for an hour, but only for later requests of the same chat.
+Otherwise one caller could provoke a misleading error, and so shrink everybody's windows.
 """
 
 import logging
@@ -27,31 +24,42 @@ from context_gateway.protocol.items import prefix_digests
 from context_gateway.protocol.refusals import images_allowed
 from context_gateway.upstream import Prompt, Upstream
 
+# A caller can influence an error: the server may echo the request, and some texts have more tokens
+# than we count. So a learned limit applies only to requests that contain the whole rejected
+# request, and that would be rejected too. Nothing else changes a budget, which keeps the start of
+# each window stable for the prompt cache.
+
 logger = logging.getLogger(__name__)
 
 ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
-"""The share of a model's context that is reserved for its answer, and the maximum number of tokens
-reserved. A request's own `max_tokens` does not change this reserve."""
+"""How much of a model's context length is kept free for its answer: the fraction `ANSWER_SHARE`,
+but at most `ANSWER_TOKENS_MAX` tokens. A request's own `max_tokens` does not change this."""
 RETRY_SHARE, BLIND_RETRY_SHARE = 0.95, 0.6
-"""How much a rejected window shrinks for the retry. If the server stated the sizes, the new window
-is `RETRY_SHARE` of what fits. Otherwise it is `BLIND_RETRY_SHARE` of the rejected window."""
+"""The factors that size the retry after the model server rejects a prompt as too long.
+
+If the error states the token counts, the retry uses `RETRY_SHARE` of the size that would just fit.
+Otherwise it uses `BLIND_RETRY_SHARE` of the rejected prompt's size.
+"""
 BLIND_TOKENS_MIN = 1_000
-"""The smallest window that is retried after an unrecognized error. A smaller window was probably
-not rejected for its size."""
+"""The minimum size in tokens of a prompt for which an unrecognized error from the model server
+leads to a retry with less input. A smaller prompt was probably not rejected for its size."""
 EXCESS_MAX = 2.0
-"""The largest token ratio (`ModelLimits.excess`) that is remembered, so that one unusual text
-cannot shrink the windows of a whole chat too much."""
+"""The cap on the remembered ratio of the model's token count to the gateway's own count. A chat's
+token budget is divided by that ratio, so the cap keeps one unusual text from shrinking it too
+far."""
 TRIES_MAX = 6
-"""The maximum number of model calls for one request while the server reports an overflow."""
+"""The maximum number of model calls for one request, when the server keeps rejecting the prompt as
+too long."""
 LEARNED_S, LEARNED_MAX = 3600.0, 10_000
-"""How many seconds a learned limit is remembered, and the maximum number of chats that have one."""
+"""Bounds on the cache of input limits learned from the model server's errors: an entry lasts
+`LEARNED_S` seconds, and there are at most `LEARNED_MAX` entries."""
 
 Piece = TypeVar("Piece")
 
 
 class Caller(NamedTuple):
-    """Identifies the API key, model and chat of a request. Learned limits apply to this
-    combination."""
+    """Identifies the API key, model and chat of a request. An input limit learned from the model
+    server's error is reused only for requests in which all three are the same."""
 
     api_key: str
     """The caller's API key. It is forwarded to the model server if the gateway has neither a store
@@ -64,8 +72,8 @@ class Caller(NamedTuple):
     """The request's messages, which identify a chat that has no id."""
 
     async def digests(self) -> list[bytes]:
-        """Return a hash of this caller with each prefix of the history, shortest first. The last
-        hash identifies the whole request."""
+        """Return hashes that identify this request and the earlier requests of its chat. Entry n
+        covers the API key, the model, the chat and the first n messages."""
         seed = [self.api_key.encode(errors="surrogateescape"), self.model, self.chat]
         return await in_thread_if_large(lambda: prefix_digests(seed, self.history))
 
@@ -80,8 +88,8 @@ class ModelLimits:
     excess: float = 1.0
     """The ratio of the model's token count to the gateway's count for the same prompt."""
     budget_max: int | None = None
-    """An upper bound for the window's budget, in tokens as the gateway counts them. It is guessed
-    after an error that stated no sizes."""
+    """A guessed upper bound for the window's size in tokens, or None. It is set after the model
+    server has rejected a prompt without saying how many tokens it accepts."""
     images_max: int | None = None
 
     @property
@@ -99,8 +107,9 @@ class ModelLimits:
         return int((self.limit or 0) * RETRY_SHARE / self.excess) if is_known else None
 
     def ceiling(self, wanted: int, window_tokens: int) -> int:
-        """Lower the requested output token limit, `wanted`, to the room that the window leaves.
-        vLLM rejects a request if its longest possible answer would not fit."""
+        """Return the `max_tokens` to send to the model: `wanted`, reduced if necessary to fit
+        beside a prompt of `window_tokens`. vLLM rejects a request if its longest possible answer
+        would not fit."""
         if self.limit is None:
             return wanted
         counted = int(window_tokens * self.excess)
@@ -135,8 +144,8 @@ class ModelLimits:
 class _Learned(NamedTuple):
     limits: ModelLimits
     listed_limit: int | None
-    """The context length that the server listed when these limits were learned. If it changes, the
-    learned limits no longer apply."""
+    """The model's context length according to `/v1/models` at the time when this entry was cached.
+    If the server later reports a different length, the entry is ignored."""
     until_s: float
 
 
@@ -148,10 +157,12 @@ class LimitTracker:
         self._upstream = upstream
         self._tokens_max = tokens_max
         self._learned: dict[bytes, _Learned] = {}
-        """The learned limits, oldest first, keyed by the hash of the rejected request."""
+        """The input limits that worked after the model server had rejected a request, keyed by the
+        hash of that request, oldest first."""
 
     async def limits(self, caller: Caller) -> ModelLimits:
-        """Return the model's limits for this caller's chat: learned ones, or else the server's."""
+        """Return the input limits for this request's model. If the server has rejected an earlier
+        request of the same chat, these are the tighter limits with which the retry succeeded."""
         listed, now_s = await self._listed_limit(caller), time.monotonic()
         while self._learned and self._learned[oldest := next(iter(self._learned))].until_s < now_s:
             del self._learned[oldest]
@@ -194,8 +205,8 @@ class LimitTracker:
     def _smaller_limits(
         self, limits: ModelLimits, refused: Prompt, refusals: list[ApiError]
     ) -> ModelLimits:
-        """Return the limits for the next retry, or raise the error for the caller to stop
-        retrying."""
+        """Return tighter limits for retrying the rejected prompt `refused`. `refusals` are the
+        server's errors so far; one of them is raised if another retry would be pointless."""
         first, last = refusals[0], refusals[-1]
         named = last.limit if isinstance(last, Overflow) else None
         smaller = limits.after(last, refused, self._capped(named or limits.limit))

@@ -23,17 +23,16 @@ from context_gateway.settings import Settings
 LAST_WRITES_S = 3.0
 """The extra seconds at shutdown for telling callers that their responses were aborted."""
 SWITCH_INTERVAL_S = 0.0005
-"""The longest time that a worker thread holds the GIL while the event loop waits. It is short
-because a small request waits this long at each of its system calls."""
+"""The value for `sys.setswitchinterval`: how many seconds a worker thread may hold the GIL while
+the event loop waits. It is short, so that work on a large request barely delays small ones."""
+# This exceeds what the largest request allocates. The `admission` module triggers collections by
+# freed bytes instead.
 COLLECTED_AFTER = 500_000
-"""The number of new objects that triggers a garbage collection.
-
-It exceeds what the largest request allocates, because a collection stalls all callers. The
-`admission` module triggers collections by freed bytes instead.
-"""
+"""The value for `gc.set_threshold`: the number of new objects that triggers a garbage collection.
+It is high because a collection stalls all requests."""
 READ_BUFFER_BYTES = 32 << 10
-"""The size of aiohttp's read buffer. While a request waits for memory, aiohttp buffers twice this
-much of its body, plus the rest of the last fragment received."""
+"""The size in bytes of aiohttp's read buffer for each connection. It is small because every waiting
+request buffers about twice this much of its body."""
 IDLE_S = 620.0
 """How many seconds an idle connection stays open. This is longer than clients and load balancers
 keep theirs, so that they close the connection first."""

@@ -48,16 +48,17 @@ from context_windows import FittedWindow, model_profile
 from contextstore import Conflict, ContextStoreError, Deleted, InvalidRequest, NotFound, TooLarge
 
 UNANSWERED_RETENTION = "1d"
-"""How long the store keeps a new chat that has no response yet. This cleans up if the gateway
-crashes. The first response removes the expiry."""
+"""How long the store keeps a new chat that has no response yet (one day), so that a crash of the
+gateway leaves nothing behind for good. Storing the first response removes this expiry."""
 PURGE_TIMEOUT_S = 5.0
 
 
 class ResponseHandler:
     """Handles one Responses API request, from finding its history to storing the model's output.
 
-    `tenant` is None without a store, and `names` is the result of `chat_names`. Methods raise
-    `ApiError` and the errors of the store's client.
+    `tenant` is the API key's access to the store, or None if the gateway has no store. `names`
+    holds the request's `user` and `session`, if any. Methods raise `ApiError` and the errors of the
+    store's client.
     """
 
     def __init__(
@@ -77,12 +78,13 @@ class ResponseHandler:
         self._attempt = attempt if request.is_stored else Attempt()
         self._limits = ModelLimits()
         self._named: Json | None = None
-        """The window policy for this request, from `Fitter.named_policy`."""
+        """The policy (the strategy and settings for building windows) that applies to this request,
+        or None for the default."""
         self._stored: tuple[Chain, writes.Opened] | None = None
         self._tools: list[Json] | None = None
         self._tokens = self._left_out_tokens = 0
-        """The size of the last window in tokens, and the tokens of history left out of it. The
-        second number is known only for windows that the library built."""
+        """Two token counts for usage reports: `_tokens` is the size of the last window, and
+        `_left_out_tokens` is the size of the history left out of it (0 if the store built it)."""
 
     async def count_tokens(self) -> int:
         """Return the number of tokens in the window that the model would receive."""
@@ -177,8 +179,8 @@ class ResponseHandler:
         return settings
 
     async def _store_input(self, place: Place, on_failure: AsyncExitStack) -> bool:
-        """Store the request's new items, creating the chat if necessary. Returns whether this
-        response is the first of a new chat or fork."""
+        """Store the request's new input items. Returns True if they went into a newly created chat,
+        and False if they extend an existing one."""
         assert self._tenant is not None
         chain, is_new = await writes.writable_chain(self._tenant, place, self._attempt)
         settings = self._window_settings()
@@ -206,8 +208,11 @@ class ResponseHandler:
         return chain is not place.chain
 
     async def _fitted(self, place: Place) -> FittedWindow[Json]:
-        """Build the window with the library instead of the store. This is needed if the request
-        stores nothing, or if its stored chat may contain other callers' messages."""
+        """Build the window in the gateway with the library's `fit`, instead of asking the store.
+
+        This is needed if the request is not stored, or if its stored chat may contain other
+        callers' messages, which must be filtered out first.
+        """
         request, items = self._request, place.items
         if not request.names_stored:
             items = envelopes_first(request.items)
@@ -333,8 +338,8 @@ class ResponseHandler:
             raise retries.answered_twice() from None
 
     def _record(self, output: Output) -> None:
-        """Account for a finished response's token usage. With `--record-all`, also record the chat
-        of a request that has `store: false`."""
+        """Add a finished response's token usage to the metrics, and make sure that the store counts
+        it. With `--record-all`, also save the chat of a request that has `store: false`."""
         request, bill = self._request, self._bill(output)
         if self._stored:
             if bill.is_estimate:  # Exact usage was already stored with the response.
@@ -360,7 +365,8 @@ class ResponseHandler:
 
 
 async def _purge(chain: Chain) -> None:
-    """Delete a new chat whose first response failed. No caller has a usable id for the chat."""
+    """Permanently delete a new chat whose first response failed, since no client can continue
+    it."""
     with suppress(ContextStoreError, TimeoutError):  # If this fails, the chat expires later anyway.
         async with asyncio.timeout(PURGE_TIMEOUT_S):
             await chain.context.delete(purge=True)

@@ -27,7 +27,8 @@ CHECK_S, CHECK_TIMEOUT_S, CONNECT_TIMEOUT_S = 10.0, 5.0, 10.0
 ERROR_CHARS_MAX, ANSWER_BYTES_MAX = 1000, 256 << 20
 PIECE_BYTES, SENT_PIECE_BYTES = 8 << 10, 256 << 10
 ERROR_BYTES_MAX, MODELS_BYTES_MAX = 64 << 10, 4 << 20
-"""The maximum number of bytes read from an error response, and from the list of models."""
+"""The maximum number of bytes read from the model server: `ERROR_BYTES_MAX` of an error response,
+and `MODELS_BYTES_MAX` of its list of models."""
 
 NO_LIMIT = (
     "The model's server names no limit, so it gets whole chats until it refuses one. Ollama never"
@@ -112,8 +113,8 @@ class Upstream:
             await self.check()
 
     async def check(self, api_key: str = "") -> None:
-        """Fetch the list of models to refresh `problem` and the models' limits. Logs any change in
-        the server's health."""
+        """Check the model server's health by fetching its list of models, which also refreshes
+        their context lengths. Sets `problem` if the check fails, and logs any change in health."""
         before = self.problem
         with suppress(ApiError):
             await self.models(api_key)
@@ -161,8 +162,8 @@ class Upstream:
 
     @property
     def is_llama_server(self) -> bool:
-        """Whether the model server is llama-server, whose streams always end with token counts in
-        `timings`."""
+        """Whether the model server is llama.cpp's llama-server. That server reports token counts at
+        the end of every stream, so the gateway need not ask for them."""
         return any(model.get("owned_by") == "llamacpp" for model in self._models)
 
     async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
@@ -273,8 +274,9 @@ class Upstream:
                 yield chunks
 
     async def _pieces(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-        """Yield a response body in fragments. Responses that arrive faster than the gateway
-        processes them take turns, so that they do not stall other requests."""
+        """Yield a response body in fragments. If data arrives faster than it is processed, other
+        tasks get to run between the fragments, so that one fast stream cannot stall other
+        requests."""
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) == PIECE_BYTES:
                 async with self._backlog:

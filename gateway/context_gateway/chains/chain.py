@@ -18,51 +18,60 @@ from contextstore import ContextInfo, NotFound, Window
 
 RECORD_PART = "data-response"
 ALL_ITEMS = 10**6
-"""A `limit` that means "all items": more items than fit into the memory of one request."""
+"""A value for the `limit` argument of `Chain.items` and `Chain.history` that is large enough to
+return every item of a chat."""
 
 
 class View(msgspec.Struct, frozen=True):
-    """The part of a stored chat that one caller may read, namely the messages that the caller sent.
+    """Describes which messages of a stored chat one caller may read, when the chat may be shared.
 
-    A view is needed when a chat was found by matching text instead of by id. Other callers may have
-    written the rest: earlier messages, the system prompt, and the ids and reasoning of the matching
-    messages. None of that is shown to this caller or sent to the model.
+    A request without ids is matched to a stored chat by its text, so two callers who send the same
+    messages can end up in one chat. Each may read only their own messages and the answers to them.
+    Earlier messages, the stored system prompt, and the other caller's ids and reasoning stay
+    hidden.
     """
 
     prompt: list[Json]
-    """The system messages at the start of the caller's history. They replace the stored ones."""
+    """The system messages that the caller sent at the start of the request. They are used instead
+    of the stored system messages, which another caller may have written."""
     after_seq: int
-    """The sequence number of the last stored message before the caller's history, or 0."""
+    """The caller may read only stored messages with a sequence number above this one. It is 0 if
+    the caller sent the chat from its beginning."""
     equal_seq: int
-    """The sequence number of the last stored message that matched the caller's history. Messages in
-    (`after_seq`, `equal_seq`] only match the caller's; later ones were written by this caller."""
+    """The sequence number of the last stored message whose text equals a message that the caller
+    sent. Another caller may have written the messages up to here, so their ids and reasoning are
+    hidden."""
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The data of a response other than its input and output items, stored as its last message.
+    """The details of a stored Responses API response, such as its status and token usage.
 
-    A record contains none of the items' text, so erasing an item's message removes that text.
+    They are saved as one extra message after the response's input and output. That message contains
+    no text of the input or output, so erasing those messages leaves no copy behind.
     """
 
     response: Json
-    """The response object of the API, with an empty `output`."""
+    """The response object as the Responses API returns it, but with an empty `output` list. The
+    output items are stored as separate messages."""
     parent_seq: int
     """The sequence number of the message before the response's input, or 0 if there is none."""
     input_seq: int
     """The sequence number of the last message before the response's output."""
     outputs: dict[str, str]
-    """Maps the id of each output item to a hash of its content (`output_digest`)."""
+    """Maps the id of each output item to a hash of its content. The hashes show whether a client
+    has edited the output before sending it back."""
     sent_items: int
     """The number of input items in the client's request."""
     waits_for_results: bool
     may_have_tools: bool = True
-    """Whether an earlier item in the chat may have loaded additional tools. If false, the search
-    for such tools stops at this response."""
+    """Whether the chat up to this response may contain items that define extra tools, such as the
+    results of a tool search. If false, later requests need not scan that part for tools."""
     request: str = ""
-    """A hash of the request (`Attempt.body`), by which a retry is recognized."""
+    """A hash of the request that produced this response. A retry has the same hash, and is answered
+    with this response instead of a new model call."""
     fingerprint: str = ""
-    """The fingerprint (running hash) of the last output item, if the request contained its whole
-    history. Otherwise an empty string."""
+    """A hash of the whole chat up to the end of this response, by which a later request without ids
+    can find it. Empty if the request did not contain the whole chat."""
     view: View | None = None
 
     def as_message(self) -> Json:
@@ -81,22 +90,24 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Stored(NamedTuple):
-    """A stored response: its `Record`, and the sequence number of the message that contains it."""
+    """A Responses API response as read from the store: its details (`record`), and the sequence
+    number of the message in which they are saved (`seq`)."""
 
     seq: int
     record: Record
 
 
 class Listed(NamedTuple):
-    """A page of items in the requested order, each paired with its sequence number."""
+    """One page of a stored chat's items (messages, tool calls and so on), as pairs of sequence
+    number and item. `has_more` is true if further items exist."""
 
     items: list[tuple[int, Json]]
     has_more: bool
 
 
 class Chain:
-    """Reads one stored chat (a context of the store) with the permissions of one API key. Methods
-    raise the errors of the store's client."""
+    """Reads one stored chat as responses and items of the Responses API, with the permissions of
+    one API key. Methods raise the errors of the store's client."""
 
     def __init__(self, tenant: Tenant, chain_id: str) -> None:
         self.id = chain_id
@@ -134,8 +145,9 @@ class Chain:
             return {}
 
     async def forks(self) -> list[ContextInfo]:
-        """Return the chats that were forked from this conversation to continue one of its
-        responses."""
+        """Return the stored chats that were created as copies of this conversation. The gateway
+        makes such a copy when a request continues one of its responses by
+        `previous_response_id`."""
         wanted = {"forked_from": self.tenant.prefix + self.id}
         found = self.tenant.store.list(metadata=wanted, status="any")
         # A client can set the same metadata keys on a conversation, but only with string values.
@@ -153,19 +165,17 @@ class Chain:
         return stored_response(await self.message(response_id))
 
     async def item(self, item_id: str) -> tuple[int, Json] | None:
-        """Return an item's sequence number and the item, or None if it never existed or was
-        deleted."""
+        """Return the sequence number and content of the Responses API item with this id, or None if
+        the item never existed or was deleted."""
         found = await self.message(item_id, format=FORMAT)
         if not (found and found["messages"]):
             return None
         return found["seq"], without_fingerprint(found["messages"][0])
 
     async def newest(self) -> Json | None:
-        """Return a conversation's last message, ignoring the input of unfinished responses, or
-        None.
-
-        The message may not be on the store's active branch, which follows the newest input.
-        """
+        """Return the last message of a conversation, or None if it is empty. The input of requests
+        that failed or are still running is skipped."""
+        # Read all branches: the active one follows the newest input, even if that request failed.
         before: int | None = None
         while True:
             page = await self.context.page(
@@ -188,10 +198,10 @@ class Chain:
         is_descending: bool = False,
         is_visible: bool = False,
     ) -> Listed:
-        """Return up to `limit` items with sequence numbers in (`low_seq`, `high_seq`], from the
-        branch that contains the message `head_seq`.
+        """Return up to `limit` stored items with sequence numbers in (`low_seq`, `high_seq`].
 
-        The oldest item comes first unless `is_descending` is set. `is_visible` skips items that are
+        A chat can have several branches; the one that contains the message `head_seq` is read. The
+        oldest item comes first unless `is_descending` is set. `is_visible` skips items that are
         hidden from the model.
         """
         found: list[tuple[int, Json]] = []
@@ -214,10 +224,10 @@ class Chain:
     async def history(
         self, view: View | None, head_seq: int, limit: int, *, is_visible: bool = False
     ) -> Listed:
-        """Return the newest `limit` items up to the message `head_seq`, oldest first.
+        """Return the newest `limit` items up to the sequence number `head_seq`, oldest first.
 
-        With a `view`, the result is restricted to what that caller may read, and starts with the
-        caller's system messages, which get the sequence number 0.
+        If several callers may share the chat, pass the current caller's `view` to get only what
+        that caller may read. `is_visible` skips items that are hidden from the model.
         """
         low_seq = view.after_seq if view else 0
         found = await self.items(
@@ -227,20 +237,20 @@ class Chain:
         if view is not None:
             equal = [(seq, essence(item)) for seq, item in rows if seq <= view.equal_seq]
             kept = dropwhile(lambda row: is_system(row[1]), ((s, e) for s, e in equal if e))
+            # The caller's system messages replace the stored ones, and get the sequence number 0.
             rows = [*((0, item) for item in view.prompt), *kept, *rows[len(equal) :]]
         return Listed(rows, found.has_more)
 
     async def viewed_input(self, record: Record) -> list[Json]:
-        """Return all input items of a response whose chat was found by matching text (see `View`).
-
-        The matching items get new ids, because their stored ids would give access to another
-        caller's responses.
-        """
+        """Return all input items of a response in a chat that several callers may share, restricted
+        to what the response's own caller may read."""
         view, group = record.view, group_of(record.response["id"])
         assert view is not None and group is not None
         own, items = Group(self.id, group.nonce, INPUT), []
         found = await self.history(view, record.input_seq, ALL_ITEMS)
         for at, (seq, item) in enumerate(found.items):
+            # These items get new ids: their stored ids would give access to another caller's
+            # responses.
             if seq <= view.equal_seq:
                 # Derive the id from `seq`, so that it stays the same if an earlier item is erased.
                 number = len(view.prompt) + seq if seq else at
@@ -249,8 +259,12 @@ class Chain:
         return items
 
     async def loaded_tools(self, view: View | None, head_seq: int) -> list[Any]:
-        """Return the additional tools that the items up to the message `head_seq` have loaded,
-        oldest first. With a `view`, only the items that the caller may read count."""
+        """Return the extra tool definitions found in the chat's stored items, such as the results
+        of a tool search, oldest first.
+
+        Items after the sequence number `head_seq` are ignored, and so are items that `view` hides
+        from this caller.
+        """
         found: list[Any] = []
         cursor: int | None = head_seq + 1
         while cursor is not None:
@@ -270,7 +284,8 @@ class Chain:
         return found
 
     async def has_lost(self, window: Window) -> bool:
-        """Whether the store removed anything from the window to keep it within a size limit."""
+        """Whether the store had to drop or shorten any of the chat's content to build this
+        window."""
         if not window.body["rewritten_version"]:
             return False
         explained = await self.context.window("parts", at_version=window.version, explain=True)
@@ -278,7 +293,8 @@ class Chain:
         return any(each.get("reason") in reasons for each in explained.explanation)
 
     async def whole(self, stored: Stored) -> Json:
-        """Return the complete response object, with the output items that have not been erased."""
+        """Return a stored response as the Responses API presents it, including its `output` list.
+        Output items that were erased are left out."""
         count = len(stored.record.outputs)
         found = await self.items(stored.seq - 1 - count, stored.seq - 1, stored.seq, count)
         # Look items up by id, because `envelopes_first` may have changed their stored order.
@@ -288,7 +304,8 @@ class Chain:
 
 
 def stored_response(message: Json | None) -> Stored | None:
-    """Decode a message that contains a response's `Record`. Returns None for any other message."""
+    """Decode the message in which the gateway saved a response's details, such as its status and
+    token usage. Returns None for any other message."""
     match message:
         case {"seq": int(seq), "parts": [{"type": str(kind), "metadata": fields}]} if (
             kind == RECORD_PART

@@ -1,4 +1,5 @@
-"""Permanently deletes conversations, responses and items, and any data left unreachable by that."""
+"""Permanently deletes conversations, responses and items of the Responses API from the store,
+including any copies of them."""
 
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
@@ -10,18 +11,19 @@ from contextstore import NotFound
 
 
 async def delete_conversation(chain: Chain) -> None:
-    """Permanently delete a conversation, and the forks that continue its responses. The forks are
-    deleted first, so that the request can be retried if it fails partway."""
+    """Permanently delete a conversation, and all stored chats that were copied from it."""
+    # Delete the copies first, so that the request can be retried if it fails partway.
     await _purge_forks(chain)
     await chain.context.delete(purge=True)
     await _purge_forks(chain)  # Another request may have created a fork in the meantime.
 
 
 async def delete_item(chain: Chain, seq: int) -> None:
-    """Permanently erase the conversation item with the sequence number `seq`. If it is the only
-    item left, also erase the input of requests that never got a response."""
+    """Permanently erase the item with the sequence number `seq` from a conversation and its
+    copies."""
     newest = await chain.newest()
     head_seq = newest["seq"] if newest else 0
+    # If this is the only item left, also erase the input of requests that never got a response.
     if not (await chain.items(0, head_seq, head_seq, 1)).has_more:
         async for message in chain.context.history(branch="all", media="reference"):
             group = group_of(message.get("id"))
@@ -44,11 +46,10 @@ async def erase_refused(chain: Chain, opened: Opened) -> None:
 
 
 async def delete_response(chain: Chain, stored: Stored) -> None:
-    """Permanently erase a response with its input and output.
+    """Permanently erase a stored response, together with its input and output items.
 
-    Deleting the only response of a stored chat deletes the whole chat. In a conversation, the input
-    and output items are kept. The response's record is erased last, so that the request can be
-    retried if it fails partway.
+    If the response belongs to a conversation, those items stay in the conversation. Otherwise, if
+    it is the only response of its chat, the whole chat is deleted.
     """
     record, first_output = stored.record, stored.seq - len(stored.record.outputs)
     seqs: list[int] = []
@@ -62,6 +63,7 @@ async def delete_response(chain: Chain, stored: Stored) -> None:
             found = await chain.items(record.parent_seq, record.input_seq, stored.seq, ALL_ITEMS)
             seqs += [seq for seq, _ in found.items]
     await _forget_instructions(chain)
+    # Erase the response's record last, so that the request can be retried if it fails partway.
     await _erase_with_copies(chain, [*seqs, stored.seq])
 
 
@@ -72,11 +74,9 @@ async def _purge_forks(chain: Chain) -> None:
 
 
 async def _forget_instructions(chain: Chain) -> None:
-    """Remove the last request's instructions and tools from the stored chat.
-
-    The store keeps the settings of the last window read, so reading a window without instructions
-    and tools removes them. The other settings are repeated, or the window would shrink.
-    """
+    """Remove the last request's instructions and tools, which the store keeps with the chat."""
+    # The store keeps the settings of the last window read, so reading a window without instructions
+    # and tools removes them. The other settings are repeated, or the window would shrink.
     info = await chain.get()
     kept = {name: info.get(name) for name in ("model", "model_family")}
     context = chain.tenant.store.context(
@@ -86,8 +86,9 @@ async def _forget_instructions(chain: Chain) -> None:
 
 
 async def _erase_with_copies(chain: Chain, seqs: Sequence[int]) -> None:
-    """Erase messages from a stored chat and from its forks. The forks come first, so that the
-    request can be retried if it fails partway."""
+    """Erase the messages with the sequence numbers `seqs` from a stored chat, and from all chats
+    that were copied from it."""
+    # Erase in the copies first, so that the request can be retried if it fails partway.
     await _erase_in_forks(chain, seqs)
     erased = [await chain.context.erase_message(seq) for seq in seqs]
     if any(each.forks or not each.forks_complete for each in erased):

@@ -40,7 +40,8 @@ from context_gateway.protocol.requests import Request
 from contextstore import NotFound
 
 ANCHORS_MAX = 4
-"""The maximum number of earlier responses that are looked up by the ids in one history."""
+"""The maximum number of earlier responses to fetch from the store when a request resends its
+history, and the ids in that history are used to find the stored chat."""
 
 Digests = Callable[[int], str]
 """A function that returns the keyed hash of the first n input items of a request."""
@@ -55,34 +56,35 @@ class Place:
     parent_seq: int
     """The sequence number of the stored message that the new items follow, or 0 for none."""
     items: list[Json]
-    """The input items that are not stored yet. `find_place` replaces references with their
-    items."""
+    """The request's input items that are not stored yet, and must be appended to the chat."""
     digest: str
     """A keyed hash of the request's input, as the client sent it."""
     needs_fork: bool = False
-    """Whether the response must be stored in a copy of the chat, because the parent message belongs
-    to a conversation that this request must not change."""
+    """Whether the response must be stored in a copy of the chat. This is the case if
+    `previous_response_id` names a response inside a conversation, which must stay unchanged."""
     assumed: Known | None = None
-    """The cache entry from which the parent response was taken, if the store was not asked. That
-    response may have been deleted since, so the writer must verify it."""
+    """The gateway's cache entry for the previous response, or None if the cache was not used. That
+    response may have been deleted since it was cached, so check it before writing."""
     may_have_tools: bool = False
-    """Whether items that are already stored may have loaded additional tools."""
+    """Whether the stored chat may contain items that define extra tools, such as the results of a
+    tool search. If false, the chat need not be scanned for tools."""
     metadata: Json = field(default_factory=dict)
     """The metadata fields that the request adds to an existing chat."""
     view: View | None = None
-    """The part of the chat that this caller may read, if other callers may have written to it. In
-    that case the gateway builds the window with the library, instead of asking the store."""
+    """The part of the stored chat that this caller may read, if other callers may share the chat.
+    None if the caller may read all of it."""
     carried: "Carried | None" = None
-    """The request's hashed history, if the next request should be able to find this response by
-    matching text instead of by id."""
+    """Hashes of the messages in the request. They are saved with the response, so that a later
+    request without ids can find this chat. None if no hashes are to be saved."""
 
 
 class Carried(NamedTuple):
-    """The hashed history that a request contains, and how it lines up with its stored chat."""
+    """Hashes of the chat history that a request contains. They are saved with the response, so that
+    a later request without ids can find the same stored chat."""
 
     history: History
     fingerprint: str
-    """The fingerprint (running hash) of the history's last item."""
+    """A hash of the whole chat up to and including the request's last input item."""
     is_whole: bool
     """Whether the history is known to start at the beginning of the stored chat."""
 
@@ -90,11 +92,11 @@ class Carried(NamedTuple):
 async def find_place(
     tenant: Tenant | None, request: Request, names: Json, *, may_assume: bool = False
 ) -> Place:
-    """Find the stored chat and parent message that a request continues, and its new items.
+    """Find which stored chat a request continues, after which message, and which items are new.
 
-    `names` is the result of `chat_names`. `may_assume` allows taking the previous response from a
-    cache, in which case the caller must verify `Place.assumed`. Raises `ApiError` if the request
-    refers to something that this API key cannot access, or to another user's chat.
+    `names` holds the request's `user` and `session`, if any. `may_assume` allows taking the
+    previous response from a cache that may be stale (see `Place.assumed`). Raises `ApiError` if the
+    request refers to missing or inaccessible data, or to another user's chat.
     """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
@@ -122,8 +124,11 @@ async def find_place(
 
 
 async def _named_place(tenant: Tenant, request: Request, *, may_assume: bool) -> Place:
-    """Find where a request continues if it refers to stored data, such as a conversation or a
-    previous response. References in the returned items are not resolved yet."""
+    """Find the stored chat and position for a request that refers to stored data by id, such as a
+    `conversation` or a `previous_response_id`.
+
+    Input items of the type `item_reference` are returned as they are, without being looked up.
+    """
     previous, items = request.body.previous_response_id, request.items
     seed = request.conversation or previous or ""
     digests = await _digests(tenant, seed, items)
@@ -173,7 +178,8 @@ async def _place_of_history(tenant: Tenant, request: Request, hasher: Hasher) ->
 
 
 def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Place:
-    """Return the position directly after a stored response that the caller identified by id."""
+    """Return the position at which a request continues a chat directly after the response `stored`,
+    with `items` as its new input."""
     record = stored.record
     needs_fork, has_tools = "conversation" in record.response, record.may_have_tools
     return Place(
@@ -204,15 +210,18 @@ def _after_match(match: Match, digest: str) -> Place:
 
 
 def _carrying(place: Place, history: History, before: str, start: int, *, is_whole: bool) -> Place:
-    """Return `place` with the history's items from index `start` on as its new items, each tagged
-    with its fingerprint. `before` is the fingerprint of the preceding item."""
+    """Return a copy of `place` whose new items are those of `history` from index `start` on.
+
+    Each item is tagged with a hash of the chat up to that item, so that later requests can find it.
+    `before` is the hash of the chat before index `start`.
+    """
     items, last = history.with_fingerprints(before, start)
     return replace(place, items=items, carried=Carried(history, last, is_whole))
 
 
 async def _in_new_chain(chain: Chain, place: Place) -> Place:
-    """Return a position that starts a new chat, with the caller's earlier and new items as
-    input."""
+    """Redirect a request from the stored chat `chain` to a new chat. The input of the returned
+    `Place` is the earlier items that the caller may read, followed by the request's new items."""
     earlier = await chain.history(place.view, place.parent_seq, ALL_ITEMS, is_visible=True)
     new = map(without_fingerprint, place.items)
     return Place(None, 0, [*(item for _, item in earlier.items), *new], place.digest)
@@ -224,8 +233,8 @@ async def _digests(tenant: Tenant, seed: str, items: Sequence[Json]) -> Digests:
 
 
 async def with_loaded_tools(request: Request, place: Place) -> Request:
-    """Return the request with the additional tools that its chat's stored and new items have
-    loaded."""
+    """Return the request with its tools extended by those that items of the chat define, such as
+    the results of a tool search. Both stored and new items are scanned."""
     loaded = loaded_tools(place.items)
     if place.chain is not None and place.may_have_tools:
         loaded[:0] = await place.chain.loaded_tools(place.view, place.parent_seq)
@@ -233,9 +242,11 @@ async def with_loaded_tools(request: Request, place: Place) -> Request:
 
 
 async def resolved(tenant: Tenant, items: Sequence[Json], user: str | None) -> list[Json]:
-    """Return the items with each `item_reference` replaced by the stored item, and without
-    compaction items. Raises `ApiError` if an item is missing, or is in a chat of someone other than
-    `user`."""
+    """Return the items with each `item_reference` replaced by the stored item that it names.
+
+    Items of the type `compaction` are removed, because they only point to an earlier response.
+    Raises `ApiError` if a referenced item is missing, or belongs to a user other than `user`.
+    """
     groups = [group_of(item["id"]) for item in items if user and item["type"] == REFERENCE]
     for name in {group.chain for group in groups if group is not None}:
         if are_different(user, user_of(await Chain(tenant, name).metadata())):
@@ -252,8 +263,8 @@ async def find_conversation(tenant: Tenant, name: str, param: str | None = None)
 async def describe_conversation(
     tenant: Tenant, name: str, param: str | None = None
 ) -> tuple[Chain, Json]:
-    """Return the conversation with the id `name`, and the store's description of its context.
-    Raises `ApiError` if it does not exist."""
+    """Return the conversation with the id `name`, and the store's JSON for it, which includes its
+    metadata and creation time. Raises `ApiError` if it does not exist."""
     try:
         if is_chain(name):
             chain = Chain(tenant, name)
@@ -278,11 +289,12 @@ def previous_not_found(response_id: str) -> ApiError:
 
 
 def _is_findable(info: Json) -> bool:
-    """Whether other callers can continue this stored chat by sending equal messages.
+    """Whether a request without ids can be matched to this stored chat by the text of its messages.
 
-    Such a chat's id must not work as a conversation id. Every response id contains the chat's id,
-    so one caller could otherwise read the messages of the others.
+    Several callers may share such a chat, so it must not be readable as a conversation.
     """
+    # Every response id contains its chat's id. If that worked as a conversation id, one caller
+    # could read the messages of the others.
     fields = info["metadata"].items()
     return any(name.startswith(TURN_PREFIX) and value is True for name, value in fields)
 
@@ -294,8 +306,9 @@ async def _find_previous(tenant: Tenant, response_id: str) -> tuple[Chain, Store
 
 
 def _without_repeats(newest: Json | None, items: list[Json], digests: Digests) -> list[Json]:
-    """Drop the input items that a conversation already contains. With each tool result, the AI SDK
-    sends the question and the earlier tool results again."""
+    """Return the input items without those that the conversation already contains. This is for
+    Vercel's AI SDK, which sends the question and earlier tool results again with each new
+    result."""
     stored = stored_response(newest)
     if stored is None or not stored.record.waits_for_results:
         return items
@@ -310,11 +323,10 @@ def _without_repeats(newest: Json | None, items: list[Json], digests: Digests) -
 async def _find_anchor(
     tenant: Tenant, items: list[Json], digests: Digests, user: str | None
 ) -> tuple[Chain, Stored, list[Json]] | None:
-    """Use the ids in a history to find the last stored response up to which the history is
-    unchanged.
+    """Find the newest stored response that the client has sent back unchanged as part of `items`.
 
     Returns the stored chat, that response, and the items after it. Returns None if there is no such
-    response, or if it belongs to another user.
+    response, if the items before it were edited, or if it belongs to another user.
     """
     positions: defaultdict[Group, list[int]] = defaultdict(list)
     for position, item in enumerate(items):
@@ -337,8 +349,9 @@ async def _find_anchor(
 
 
 def _response_of(item: Json) -> Group | None:
-    """Return the id group of the response that generated this item, or None if no response did. A
-    tool call is also recognized by its `call_id`, because clients may drop its `id`."""
+    """Identify the response that generated this item, by parsing the item's id. Returns None if the
+    item is not model output from this gateway."""
+    # Clients may drop the `id` of a tool call, but they keep its `call_id`.
     group = group_of(item.get("id")) or (
         group_of(item.get("call_id")) if item["type"] in CALLS else None
     )

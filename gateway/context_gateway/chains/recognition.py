@@ -1,9 +1,8 @@
-"""Finds the stored chat that a history continues, by matching text instead of ids.
+"""Finds the stored chat that a request continues, by comparing message text instead of ids.
 
-A search of the chats' metadata only yields candidates. Fingerprints (running hashes, see
-`protocol.recognition`) then prove how many messages are equal, and the chat is continued from
-there. Callers who name no user and send equal messages cannot be told apart, so a match never
-grants access to the chat's other messages (see `chain.View`).
+A search of the chats' metadata yields candidates. Hashes of the messages then show how many of them
+are equal, and the chat is continued from there. Two anonymous callers can send equal messages, so a
+match never grants access to the chat's other messages (see `chain.View`).
 """
 
 from collections.abc import Sequence
@@ -19,13 +18,14 @@ from context_gateway.protocol.histories import text_of
 from context_gateway.protocol.recognition import FINGERPRINT, Alignment, History
 
 CANDIDATES_MAX = 16
-"""The maximum number of stored chats that one lookup compares, most recently used first."""
+"""The maximum number of stored chats that one metadata search returns for comparison with a
+request's messages. The most recently used chats are taken."""
 PAGE_SIZES = (8, 64, 256, 256)
-"""The sizes of the successive pages in which a candidate chat's messages are read, newest first,
-until they match the history."""
+"""How many messages the first, second, third and fourth read fetch from a stored chat that is being
+compared with a request. Reading starts at the newest message, and stops at a match."""
 CONVINCING_ANSWERS = 4
-"""The number of matching model answers that ends the search even if the history's last answer does
-not match, as happens after an edit."""
+"""How many of the model's answers in a request must equal those of a stored chat to accept the chat
+as the right one, even though the last answer differs (for example, after an edit)."""
 
 
 class Match(NamedTuple):
@@ -36,20 +36,23 @@ class Match(NamedTuple):
     history: History
     alignment: Alignment
     seqs: dict[str, int]
-    """Maps the fingerprints of the chat's newest messages to their sequence numbers."""
+    """Maps the hash of each stored message that was read for the comparison to its sequence
+    number."""
     is_at_end: bool
-    """Whether the last matching model answer is also the last message of the stored chat."""
+    """Whether the stored chat ends with the last model answer that it shares with the request,
+    which means that nobody has continued the chat since."""
 
     @property
     def earlier_messages(self) -> int:
-        """The number of matching messages, not counting any after the history's last model
-        answer."""
+        """How many of the request's messages are already in the stored chat. The new question,
+        meaning anything after the model's last answer, is never counted."""
         return min(self.alignment.messages, self.history.answer_ends[-1])
 
     @property
     def rank(self) -> tuple[int, bool, int]:
-        """The sort key for matches; higher is better. Among chats with equally many matching
-        messages, a chat that nobody has continued yet wins."""
+        """The sort key for choosing among stored chats that match a request; higher is better. The
+        chat with the most matching messages wins, and in a tie, a chat that nobody has continued
+        yet."""
         return self.earlier_messages, self.is_at_end, self.alignment.messages
 
     @property
@@ -62,20 +65,21 @@ class Match(NamedTuple):
         return self.is_at_end and self.alignment.answers == len(self.history.answer_ends)
 
     def seq_at(self, position: int) -> int:
-        """Return the sequence number of the stored message that matches the history at
+        """Return the sequence number of the stored copy of the request's message at index
         `position`."""
         return self.seqs[self.alignment.fingerprints[position]]
 
 
 @dataclass(slots=True)
 class _Newest:
-    """The newest messages read so far from a candidate chat, across all its branches."""
+    """The newest messages of a stored chat, collected page by page for comparison with a
+    request."""
 
     last_seq: int = 0
     seqs: dict[str, int] = field(default_factory=dict)
-    """Maps each message's fingerprint to its sequence number."""
+    """Maps the hash of each stored message read so far to its sequence number."""
     questions: dict[int, str] = field(default_factory=dict)
-    """The text of each user message on the newest page, keyed by sequence number."""
+    """The text of the user's most recent messages in the stored chat, keyed by sequence number."""
 
     def add(self, messages: list[Json]) -> None:
         """Add a page of messages that are older than all messages added so far."""
@@ -112,8 +116,11 @@ async def find_match(
 
 
 async def remember_turns(chain: Chain, history: History, *, is_whole: bool) -> None:
-    """Index the history's newest turns in the stored chat's metadata, so that the next request
-    finds the chat. `is_whole` is true if the history starts at the beginning of the stored chat."""
+    """Save hashes of the latest turns of `history` in the stored chat's metadata, so that the next
+    request can find the chat without an id.
+
+    `is_whole` is true if `history` starts at the beginning of the stored chat.
+    """
     if patch := history.metadata_patch((await chain.get())["metadata"], is_whole=is_whole):
         await chain.tenant.store.request("PATCH", f"{chain.path}/metadata", {"metadata": patch})
 

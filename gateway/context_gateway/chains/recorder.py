@@ -1,13 +1,12 @@
-"""Records chats in the store for apps that send their whole history with each request.
+"""Saves copies of chats in the store, for apps that send their whole history with each request.
 
-The id of a recorded message is its fingerprint (a running hash, see `protocol.recognition`). So
-each message is stored only once, and an edit or a regenerated answer starts a branch after the last
-matching message. A request with no earlier model answer, such as a request for a chat title, is not
-recorded.
+A message's id is a hash of the message and all messages before it. So each message is stored only
+once, and an edit starts a new branch. A request with no earlier model answer is not saved, because
+it is often a one-off, such as a request for a chat title.
 
-Recording runs after the response and never makes it fail. Anything missed is recorded with the next
-request. If an answer is not stored, its token usage is reported separately, so that the store
-counts each model call exactly once.
+Saving runs in the background after the response, and never makes the response fail. Anything missed
+is saved with the next request. If an answer is not saved, its token usage is reported separately,
+so that the store counts each model call exactly once.
 """
 
 import asyncio
@@ -39,39 +38,41 @@ MODEL_CHARS_MAX = 200
 """The longest model name that the store accepts."""
 
 CALL = "gateway:call"
-"""The metadata key for a random id of the model call that generated a recorded answer."""
+"""The metadata key under which a saved answer carries a random id of its model call. The id lets
+the store tell apart two calls that gave the same answer."""
 
 CLOSE_S = 5.0
-"""How many seconds the gateway waits at shutdown for recordings, and then for usage reports."""
+"""How many seconds the gateway waits at shutdown for chats that are still being saved to the store.
+It then waits as long again for pending reports of token usage."""
 
 WRITERS_MAX = 4
-"""The maximum number of recordings per API key that write to the store at the same time. An
-unlimited burst would overload a node."""
+"""The maximum number of chats per API key that are saved to the store at the same time. An
+unlimited burst would overload the store."""
 
 REPORTS_MAX = 1_000
-"""The maximum number of usage reports that may be waiting for the store."""
+"""The maximum number of token usage reports that may be on their way to the store. Further reports
+are dropped with a warning."""
 
 
 class Chat(NamedTuple):
-    """A chat to record: the history from a request, and the model's new answer."""
+    """A chat to save in the store: the messages of a request, and the model's new answer."""
 
     messages: Sequence[Json]
     answer: Sequence[Json]
     format: str
     bill: Bill
     names: Json
-    """The chat's metadata from `chat_names`: the `user` and `session`, if the request names
-    them."""
+    """The metadata that identifies the chat, such as the `user` and `session` that the request
+    names."""
     settings: Json
     """The fields for the PUT request that creates the chat in the store."""
 
 
 class Recorder:
-    """Runs the background tasks that record chats and report token usage to the store.
+    """Runs the background tasks that save chats and report token usage to the store.
 
-    The recordings of one API key may hold at most `bytes_max` of memory, although a single
-    recording may be larger. This keeps memory free for the key's requests while the store is
-    unreachable.
+    The chats that wait to be saved may hold at most `bytes_max` of memory per API key, although a
+    single chat may be larger. So an unreachable store cannot use up the gateway's memory.
     """
 
     def __init__(self, metrics: Metrics, bytes_max: int) -> None:
@@ -79,15 +80,15 @@ class Recorder:
         self._tasks: set[asyncio.Task[None]] = set()
         self._reports: set[asyncio.Task[None]] = set()
         self._held = Counter[str]()
-        """The memory in bytes that unfinished recordings hold, by API key id."""
+        """The bytes of memory held by chats that are still being saved, by API key id."""
         self._writers = WeakValueDictionary[str, asyncio.Semaphore]()
         """The semaphores that limit concurrent writes to the store, by API key id."""
         self._running: dict[str, asyncio.Event] = {}
-        """Events that are set when a running recording ends, keyed by the hashes of its newest turn
-        and of its last two answers. Later recordings of the same chat wait for them."""
+        """An event for each chat that is being saved, which is set when the save ends. The next
+        save of the same chat waits for it. The keys are hashes of the chat's latest messages."""
 
     def record(self, tenant: Tenant, chat: Chat) -> None:
-        """Start recording the current request's chat in the background."""
+        """Start saving the current request's chat to the store in the background."""
         key_id, size_bytes = tenant.key.id, used_bytes()
         if self._held[key_id] and self._held[key_id] + size_bytes > self._bytes_max:
             self.report(tenant, chat.bill)
@@ -103,8 +104,8 @@ class Recorder:
         keep_memory_for(task)
 
     def report(self, tenant: Tenant, bill: Bill) -> None:
-        """Report to the store, in the background, the token usage of an answer that is not
-        stored."""
+        """Send a model call's token usage to the store in the background. Use this if the usage is
+        not saved together with the model's answer."""
         if len(self._reports) >= REPORTS_MAX:
             logger.warning("Usage was not reported: too many reports are waiting for the store.")
         else:
@@ -166,11 +167,11 @@ async def _report(tenant: Tenant, bill: Bill) -> None:
 
 
 async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match | None, int]:
-    """Return the stored chat that a history continues, or None, and the index in the history from
-    which it matches.
+    """Find the stored chat that the request's messages, `asked`, continue.
 
-    The index is above 0 for apps that send their first question or turn, skip the middle of the
-    chat, and then send their last turns.
+    Returns the match or None, and the index of the first request message that was compared. That
+    index is usually 0. It is higher if the app has cut out the middle of the chat, so that only the
+    messages after the gap match.
     """
     match = await find_match(tenant, "chat_", asked, user)
     if len(asked.answer_ends) > 1 and not (match and match.is_convincing):
@@ -188,10 +189,10 @@ async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match
 async def _store(
     tenant: Tenant, chat: Chat, match: Match | None, answered: History
 ) -> tuple[Chain, bool, bool]:
-    """Append the messages that the stored chat lacks, creating the chat if there is no `match`.
+    """Save the messages of `answered` that the store lacks. Creates a new chat if `match` is None.
 
-    Returns the stored chat, whether the history starts at its beginning, and whether the token
-    usage was stored with the new answer.
+    Returns three values: the stored chat, whether `answered` starts at the beginning of that chat,
+    and whether the token usage was saved with the new answer.
     """
     if match:
         chain, origin, start = match.chain, match.alignment.origin, match.alignment.messages
@@ -213,11 +214,10 @@ async def _store(
 
 
 async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain:
-    """Create or find the stored chat for a history that is recorded for the first time.
-
-    The id is derived from the first two turns, so two gateways that record the same chat choose the
-    same id. If a deleted chat has that id, a random id is used.
-    """
+    """Create the stored chat for a history that is saved for the first time. If another gateway has
+    just created it, that chat is returned."""
+    # Derive the id from the first two turns, so that all gateways choose the same id. If a deleted
+    # chat has that id, use a random id.
     chain = Chain(tenant, f"chat_{answered.opening()}")
     with suppress(NotFound):
         if (await chain.get())["status"] == "active":
@@ -228,8 +228,8 @@ async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain
 
 
 def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
-    """Yield the messages from index `start` on, each with an id derived from its fingerprint.
-    `before` is the fingerprint of the preceding message."""
+    """Yield the messages from index `start` on, each with an `id` that hashes the chat up to that
+    message. `before` is the hash of the chat before index `start`."""
     for at, fingerprint in enumerate(history.fingerprints(before, start), start):
         message = history.messages[at]
         if not history.is_compared(at):

@@ -1,8 +1,8 @@
 """Recognizes repeated requests, so that they get the stored response instead of a new one.
 
-The gateway keeps no index of requests. With an `Idempotency-Key`, the ids of everything that a
-request stores are derived from the key and the body, so a repeat finds them. As in the store, an
-idempotency key is scoped to one chat. All requests that start a new chat share one scope.
+If a request has an `Idempotency-Key` header, the ids of everything that it stores are derived from
+that key and its body. A repeat derives the same ids, and so finds the stored response. A key must
+be unique within its chat, or, if it starts a new chat, among all requests that do so.
 """
 
 import time
@@ -28,7 +28,8 @@ RETRIED_CHATS_MAX = 4
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """The data by which a request is recognized as a repeat of an earlier request."""
+    """Identifies a request, so that a retry of it can be recognized and given the stored
+    response."""
 
     key: str = ""
     """A hash of the API key's id and the `Idempotency-Key` header; empty without that header."""
@@ -36,7 +37,8 @@ class Attempt:
     """Whether the request is an automatic retry. OpenAI's SDKs send no idempotency key, but count
     their retries in the header `X-Stainless-Retry-Count`."""
     body: str = ""
-    """A keyed hash of the request's content; empty until `asking` or `at` fills it in."""
+    """A hash of the request's content, which is equal for a request and its retries. Empty until
+    the body has been parsed and hashed."""
 
     def asking(self, tenant: Tenant, *content: object) -> "Attempt":
         """Return a copy of this attempt whose `body` is the hash of `content`."""
@@ -44,12 +46,10 @@ class Attempt:
         return replace(self, body=body)
 
     def at(self, tenant: Tenant, request: Request, place: Place) -> "Attempt":
-        """Return a copy of this attempt whose `body` is the hash of a Responses API request.
-
-        `stream` is left out, because a repeat may differ in that. The input is represented by
-        `place.digest`, which avoids encoding it again.
-        """
+        """Return a copy of this attempt whose `body` is the hash of a Responses API request. The
+        hash ignores `stream`, so a retry may turn streaming on or off."""
         options = msgspec.structs.replace(request.body, input=None, stream=None)
+        # `place.digest` stands for the input, which avoids encoding it again.
         return self.asking(tenant, options, place.digest)
 
     def chain_id(self) -> str:
@@ -101,12 +101,10 @@ async def earlier_response(tenant: Tenant, place: Place, attempt: Attempt) -> Js
 async def retried_response(
     tenant: Tenant, place: Place, attempt: Attempt, user: str | None
 ) -> Json | None:
-    """Return the stored response for an SDK's retry that has no idempotency key, or None.
-
-    The response must be the last message of its chat, and must answer an identical request. A first
-    question has no chat yet, so the newest chats of `user` are searched. A request with neither a
-    user nor an id is never matched, because two people can ask the same question.
-    """
+    """Return the stored response if this request is an SDK's automatic retry of one that already
+    succeeded, and otherwise None. This handles retries that have no idempotency key."""
+    # A request with neither a user nor an id is never matched, because two people can ask the same
+    # question.
     if attempt.key or not attempt.is_retry or (place.view and place.carried and not user):
         return None
     for chain in await _chains_to_search(tenant, place, user):

@@ -19,12 +19,16 @@ from context_gateway.protocol.ids import Hasher
 from contextstore import AccessDenied, AsyncStore, RateLimited, Unavailable, WindowCache
 
 TENANTS_MAX, CHAINS_MAX = 256, 10_000
-"""The maximum number of API keys, and of chats across all keys, whose state a gateway caches."""
+"""The sizes of two caches: the store clients of at most `TENANTS_MAX` API keys, and the last
+response ids of at most `CHAINS_MAX` chats."""
 WINDOW_CACHE_BYTES = 16 << 20
-"""The size of the window cache that the store clients of all API keys share."""
+"""The size in bytes of the cache for windows fetched from the store. All API keys share it."""
 CHECK_S, VERIFIED_S = 1.0, 3600.0
-"""Limits in seconds for a request that can be served without the store: how long it waits for the
-store to verify its API key, and how old an earlier verification may be to count instead."""
+"""Two limits in seconds that keep Chat Completions working while the store is down.
+
+A request waits at most `CHECK_S` for the store to verify its API key. After that, it is accepted if
+the key was verified within the last `VERIFIED_S`.
+"""
 RETRY_S = 20.0
 """How many seconds a failing store request is retried. This is long enough for the store's nodes to
 elect a new leader. After that, the caller's SDK retries."""
@@ -35,10 +39,10 @@ back to the key in the gateway's own environment."""
 
 @dataclass(slots=True)
 class Known:
-    """A cache entry for the last response that this gateway stored in a chat, with the chat's
-    window version at that time. Conversations are not cached.
+    """A cache entry for the last response that this gateway stored in a chat. It saves a lookup
+    when the next request continues that response.
 
-    The entry only saves a lookup. A stale entry is harmless, because the store checks the version.
+    `version` is the chat's version number at that time, by which the store detects a stale entry.
     """
 
     version: int
@@ -53,31 +57,31 @@ class Key(msgspec.Struct, frozen=True):
     prefix: str
     scopes: frozenset[str]
     streams_max: int | None = None
-    """The key's limit on open streams in the store. Each gateway also applies it to the key's
-    concurrent model calls."""
+    """The maximum number of live streams that the store allows this API key, or None for no limit.
+    The gateway uses the same number to limit the key's concurrent model calls."""
 
 
 @dataclass(eq=False)
 class Shared:
-    """The caches, locks and counters that all API keys share, so that one size limit covers them
-    all. Chats are keyed by their URL path in the store."""
+    """The caches, locks and counters that all API keys of one gateway process share. Entries for
+    chats are keyed by the chat's URL path in the store."""
 
     known: dict[str, Known] = field(default_factory=dict)
     turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
-    """A write lock for each chat. It keeps one gateway's conditional writes from making each other
-    fail."""
+    """A lock for each chat, so that this gateway's requests write to the chat one at a time instead
+    of conflicting in the store."""
     answers: Counter[str] = field(default_factory=Counter)
     """The number of running model calls, by API key id. Entries are removed at zero."""
 
 
 @dataclass(eq=False)
 class Tenant:
-    """One API key's access to the store: its client, its permissions and its hasher for ids."""
+    """Everything needed to use the store on behalf of one API key: a client, the key's permissions,
+    and the hasher from which its ids are derived."""
 
     store: AsyncStore
     key: Key
-    """The API key's description from the latest check. If its prefix changes, a new `Tenant`
-    replaces this one."""
+    """The API key's id, permissions and limits, as the store last reported them."""
     hasher: Hasher
     shared: Shared = field(default_factory=Shared)
 
@@ -92,8 +96,7 @@ class Tenant:
 
     @asynccontextmanager
     async def answering(self) -> AsyncIterator[None]:
-        """Count a running model call against the API key's limit. Every model call runs in this
-        block.
+        """Wrap a model call in this context manager to enforce the key's limit on parallel calls.
 
         Raises `ApiError` if the key is read-only, or already has too many running calls.
         """
@@ -117,13 +120,14 @@ class Tenant:
 class _Verified(NamedTuple):
     tenant: Tenant
     checker: AsyncStore
-    """A store client with a short retry period, for checks that must not delay a request."""
+    """A store client that gives up quickly. It verifies the API key again for requests that can
+    proceed even if the store is down."""
     at_s: float
 
 
 class _CountedResponse(aiohttp.ClientResponse):
-    """A response from the store whose size is charged to the current request's memory. This is
-    needed because a small request can read a large chat."""
+    """An HTTP response from the store whose body counts against the memory limit of the gateway
+    request that reads it. This is needed because a small request can read a large chat."""
 
     async def read(self) -> bytes:
         pieces = []
@@ -136,12 +140,8 @@ class _CountedResponse(aiohttp.ClientResponse):
 
 
 class Tenants:
-    """Verifies API keys, and caches a `Tenant` with a store client for each key.
-
-    The clients share one HTTP session and one window cache, so they need no closing. The session
-    uses aiohttp, with which a response takes a fifth less CPU time than with the client's default
-    HTTP library.
-    """
+    """Verifies API keys with the store, and caches a store client (in a `Tenant`) for each key. All
+    clients share one HTTP session, which `close` closes."""
 
     def __init__(
         self,
@@ -152,6 +152,8 @@ class Tenants:
     ) -> None:
         self._store_url, self._hasher = store_url, hasher
         self._clock = clock
+        # With aiohttp, a response takes a fifth less CPU time than with the client's default HTTP
+        # library.
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=store_tls),
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -162,7 +164,7 @@ class Tenants:
         self._verified: dict[str, _Verified] = {}
 
     async def check(self, api_key: str, *, needs_store: bool = True) -> Tenant:
-        """Verify an API key with the store, and return its tenant.
+        """Verify an API key with the store, and return the key's store client and permissions.
 
         If `needs_store` is false and the store is unavailable, a recent verification is accepted
         instead. Raises `ApiError` for a malformed key, and the store client's errors for an unknown

@@ -10,8 +10,9 @@ from context_gateway.protocol.requests import Request
 
 USER, MEMORY = "user", "memory"
 SHARED = "gateway:shared"
-"""The metadata key that marks a chat which was continued by matching text instead of by id. If such
-a chat has no user, several callers may have written to it, so no user can claim it."""
+"""The metadata key that marks a stored chat which several callers may have written to, because a
+request was matched to the chat by its text alone. Such a chat cannot be assigned to a user
+later."""
 
 
 def user_of(metadata: Json) -> str | None:
@@ -31,8 +32,11 @@ def other_user(param: str) -> ApiError:
 
 
 def missing_metadata(request: Request, metadata: Json) -> Json:
-    """Return the metadata that a request adds to an existing chat: its user and its opt-out from
-    recall, unless the chat already has them."""
+    """Return the metadata fields that the request sets and the stored chat still lacks.
+
+    There are two such fields: `user`, and `"memory": "false"`, which excludes the chat from
+    searches of past chats.
+    """
     missing: Json = {USER: request.user} if request.user and user_of(metadata) is None else {}
     if request.is_private and metadata.get(MEMORY) not in (False, "false"):
         missing[MEMORY] = "false"

@@ -1,11 +1,8 @@
-"""Writes a response to the store: first its input, to get a window, and later its output.
+"""Writes a Responses API response to the store, in two steps.
 
-The model, token budget, instructions and tools can differ for each request. So every window read
-sends them, and the store builds the window for exactly those settings.
-
-Windows are read without `segments`, where the record of each response would appear as a gap. They
-are also read without cache breakpoints, because a self-hosted model may have the name of a hosted
-model.
+First the input is stored, and the store returns the window for the model. After the model call, the
+output is stored. The model, token budget, instructions and tools can differ for each request, so
+they are sent with every request for a window.
 """
 
 import asyncio
@@ -27,8 +24,13 @@ from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, rando
 from context_gateway.protocol.items import FORMAT
 from contextstore import AsyncContext, Conflict, Deleted, NotFound, Window
 
+# Windows are read without `segments`, where the record of each response would appear as a gap. They
+# are also read without cache breakpoints, because a self-hosted model may have the name of a hosted
+# model.
+
 BATCH_ITEMS, BATCH_BYTES = 500, 2 << 20
-"""The maximum number of items and bytes in one append: half of what the store accepts."""
+"""The limits for one append to the store: at most `BATCH_ITEMS` messages and `BATCH_BYTES` bytes.
+Each is half of what the store accepts."""
 ATTEMPTS, PAUSE_S = 40, 0.02
 
 OF_REQUEST = ("model", "instructions", "tools")
@@ -46,17 +48,19 @@ class Opened:
     items: Sequence[Json]
 
     def without_text(self) -> "Opened":
-        """Return a copy whose window contains only its version, to free memory. `commit` needs
-        nothing else from the window."""
+        """Return a copy without the window's messages, to free memory while the model answers. Only
+        the window's version number is kept, which is needed to store the output."""
         if self.window is None:
             return self
         return replace(self, window=Window({"version": self.window.version}))
 
 
 async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tuple[Chain, bool]:
-    """Return the stored chat to write the response to, and whether it is new and must be set up
-    with `configure`. Forks a conversation if necessary. Raises `ApiError` for another user's
-    chat."""
+    """Return the stored chat to write the response to, and whether that chat is new.
+
+    The caller must set up a new chat with `configure`. Raises `ApiError` if the request would
+    continue another user's chat.
+    """
     if place.chain is not None and not place.needs_fork:
         await _add_metadata(place.chain, place.metadata)
         return place.chain, False
@@ -64,6 +68,8 @@ async def writable_chain(tenant: Tenant, place: Place, attempt: Attempt) -> tupl
     is_new = not (attempt.key and await chain.exists())
     if place.chain is not None:
         if is_new:
+            # The request continues a response of a conversation, which must not change. So write to
+            # a copy of the conversation.
             fork = {"seq": place.parent_seq, "id": tenant.prefix + chain.id}
             path, key = f"{place.chain.path}/fork", f"fork-{attempt.nonce()}"
             await tenant.store.request("POST", path, fork, key=key)
@@ -92,10 +98,11 @@ async def _add_metadata(chain: Chain, fields: Json) -> None:
 async def configure(
     chain: Chain, fields: Json, before: Json | None = None, *, key: str = ""
 ) -> Json:
-    """Create a stored chat with the settings `fields`, or update it, and return its description.
+    """Create or update a stored chat with the settings `fields`, and return its JSON.
 
-    For an update, pass the chat's earlier description as `before`: `NotFound` is then raised if the
-    chat was purged in the meantime. A repeated call with the same idempotency `key` does nothing.
+    To update, pass the JSON from an earlier read as `before`. Then `NotFound` is raised if the chat
+    was permanently deleted since that read. A repeated call with the same idempotency `key` does
+    nothing.
     """
     key = key or random_text(20)
     info: Json = await chain.tenant.store.request("PUT", chain.path, fields, key=key)
@@ -106,9 +113,11 @@ async def configure(
 
 
 async def update_forks(chain: Chain, old: Json, new: Json) -> None:
-    """Copy a conversation's `new` metadata to its forks, so that erasing a user's data finds them.
-    A fork keeps any value that it did not inherit from the `old` metadata."""
+    """Apply a change of a conversation's metadata, from `old` to `new`, to the chats that were
+    copied from the conversation. This ensures that deleting all chats of a user also finds the
+    copies."""
     for fork in await chain.forks():
+        # A copy keeps any value that it did not inherit from the old metadata.
         patch = {name: new[name] for name in new if fork.metadata.get(name) == old.get(name)}
         if patch:
             with suppress(NotFound, Deleted):
@@ -117,18 +126,18 @@ async def update_forks(chain: Chain, old: Json, new: Json) -> None:
 
 
 async def change(chain: Chain, fields: Json) -> Json:
-    """Update the settings of an existing stored chat, and return its description. Raises `NotFound`
-    or `Deleted` if the chat is gone."""
+    """Update the settings of an existing stored chat, and return the store's JSON for it. Raises
+    `NotFound` or `Deleted` if the chat is gone."""
     if (info := await chain.get())["status"] != "active":  # A PUT would restore a deleted chat.
         raise Deleted("The context is deleted.")
     return await configure(chain, fields, info)
 
 
 async def open_window(chain: Chain, place: Place, settings: Json) -> Opened:
-    """Store a request's new items after their parent message, and get the window for the model.
+    """Store a request's new input items in the chat, and get the window to send to the model.
 
-    A repeated request derives the same item ids, so it stores nothing twice. `settings` are keyword
-    arguments for `AsyncStore.context`.
+    Repeating the call stores nothing twice. `settings` are the window's settings, such as `model`
+    and `budget`, as keyword arguments for `AsyncStore.context`.
     """
     parent_seq, items, assumed = place.parent_seq, place.items, place.assumed
     group, batches = await _input_batches(chain, place, [settings.get(name) for name in OF_REQUEST])
@@ -161,7 +170,8 @@ async def reread_window(chain: Chain, input_seq: int, settings: Json, budget: in
 
 
 async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: Record) -> None:
-    """Complete a response by appending its output items and its record after its input."""
+    """Finish storing a response whose input is already stored: append the model's `output`, and
+    then a message with the response's details (`record`), in one atomic write."""
     messages, in_conversation = [*output, record.as_message()], "conversation" in record.response
     # In a conversation, the append must fail if anything but this input was added since the parent.
     last_seq = opened.parent_seq + len(opened.items) if in_conversation else None
@@ -192,11 +202,12 @@ async def commit(chain: Chain, opened: Opened, output: Sequence[Json], record: R
 async def _commit_last(
     chain: Chain, opened: Opened, output: Sequence[Json], record: Record
 ) -> None:
-    """Append a response at the current end of a conversation, which must not branch. If other items
-    were added since the input was stored, the input is first copied to the end."""
+    """Append a response at the current end of a conversation, even if other requests have added
+    items while the model was answering."""
     for _ in range(ATTEMPTS):
         last_seq, newest = (await chain.context.info()).last_seq, await chain.newest()
         parent_seq, copies = opened.input_seq, list[Json]()
+        # A conversation must not branch. If it has grown, copy this response's input to its end.
         if newest is not None and newest["seq"] != opened.parent_seq:
             parent_seq = newest["seq"]
             copies = named(Group(chain.id, random_text(), INPUT), opened.items)
@@ -213,11 +224,11 @@ async def _commit_last(
 
 
 async def _erase_originals(chain: Chain, opened: Opened, head_seq: int) -> None:
-    """Erase a response's input after it was copied to the end of its conversation, because the API
-    can no longer reach it. Items that an identical request has made part of the conversation
-    stay."""
+    """Erase the first copy of a response's input, after the input was stored again at the end of
+    its conversation. Otherwise that text would remain where the API cannot read or delete it."""
     low, high, count = opened.parent_seq, opened.input_seq, len(opened.items)
     own, kept = [await chain.items(low, high, head, count) for head in (high, head_seq)]
+    # Keep the items that an identical request has made part of the conversation.
     for seq in {seq for seq, _ in own.items} - {seq for seq, _ in kept.items}:
         await chain.context.erase_message(seq)
 
@@ -241,7 +252,8 @@ async def add_items(chain: Chain, items: Sequence[Json], attempt: Attempt) -> li
 
 
 async def add_record(chain: Chain, place: Place, response: Json) -> None:
-    """Store a request's new items and a response without output, as `/responses/compact` does."""
+    """Store a request's new input items, followed by a `response` that has no model output. This
+    serves `POST /v1/responses/compact`, which calls no model."""
     parent_seq, items = place.parent_seq, place.items
     group = Group(chain.id, digest_text(response["id"].encode()), INPUT)
     input_seq = await _append(chain, parent_seq, [*_batches(group, items)])
@@ -274,8 +286,11 @@ def in_batches(items: Sequence[Json]) -> Iterator[list[Json]]:
 async def _input_batches(
     chain: Chain, place: Place, settings: object
 ) -> tuple[Group, list[list[Json]]]:
-    """Give a request's new items ids, and split them into batches. Identical requests get identical
-    ids, so a retry stores nothing twice."""
+    """Assign ids to a request's new items, and split them into batches for appending to the store.
+
+    Returns the part that all the ids have in common, and the batches. Identical requests get
+    identical ids, so a retry stores nothing twice.
+    """
 
     def work() -> tuple[Group, list[list[Json]]]:
         request = msgspec.json.encode([chain.id, place.parent_seq, place.items, settings])
@@ -306,8 +321,11 @@ async def _check_parent(chain: Chain, assumed: Known | None) -> None:
 async def _step(
     chain: Chain, context: AsyncContext, parent_seq: int, batch: list[Json], assumed: Known | None
 ) -> Window | None:
-    """Append the items and read the window in a single store request, which is the usual case.
-    Returns None if the chat changed after the items were stored, so the window is not theirs."""
+    """Append the items in `batch` and get the resulting window, in a single request to the store.
+
+    Returns None if the chat has changed since the items were appended. The caller must then read
+    the window separately.
+    """
     try:
         window = await context.step(
             "openai",

@@ -21,11 +21,12 @@ _TEXTS = frozenset(
     {"content", "refusal", "reasoning_content", "reasoning", "reasoning_text", "transcript"}
     | {"text", "thinking", "summary", "arguments", "input"}
 )
-"""The string fields that are streamed in fragments and must be concatenated. For any other string
-field, the last value wins."""
+"""The names of the string fields that a Chat Completions stream delivers in fragments, which must
+be concatenated. For any other string field, the last value wins."""
 _BLOCK_TEXTS = ("text", "thinking", "summary")
 _DEPTH_MAX = 6
-"""The deepest nesting level at which chunks are merged, so that no chunk can overflow the stack."""
+"""The deepest level of JSON nesting at which streamed chunks are merged. Deeper values are
+overwritten instead, so that a malicious chunk cannot overflow the stack."""
 
 
 @dataclass(slots=True)
@@ -110,11 +111,10 @@ def plain_delta(choice: Json) -> Json:
 
 
 def _is_next(call: Call, call_id: str, name: str, arguments: str) -> bool:
-    """Whether a delta starts a new tool call, although it has the same index as `call`.
-
-    The index alone is unreliable. Some servers give every call the index 0, with or without ids.
-    Others repeat the name, or generate a new id, in each chunk of the same call.
-    """
+    """Whether a streamed tool call fragment starts a new call, rather than continuing `call`."""
+    # The fragment has the same index as `call`, but that proves nothing. Some servers give every
+    # call the index 0, with or without ids. Others repeat the name, or generate a new id, in each
+    # chunk of the same call.
     has_new_id = bool(call_id and call.id and call_id != call.id)
     if has_new_id and name and call.name:
         return True
@@ -162,8 +162,11 @@ def _field(whole: Json, name: str, kind: type) -> Any:
 
 
 def _add_block(blocks: list[Any], block: Any, depth: int) -> None:
-    """Merge a streamed list entry into the last block, or append it as a new block. One reasoning
-    block arrives as many entries, and ends with its signature."""
+    """Add one streamed entry, `block`, to a list field of the message, such as `thinking_blocks`.
+
+    Providers stream one piece of reasoning as many small entries. So the entry is merged into the
+    last element of `blocks` if it continues that element's text, and is appended otherwise.
+    """
     if not isinstance(block, dict):
         blocks.append(block)
         return
@@ -222,8 +225,8 @@ def _objects(value: Any) -> list[Json]:
 
 
 def _usage(chunk: Json) -> Json:
-    """Return the token usage that a chunk reports, or an empty dict. A stream contains `usage` only
-    if the app asks for it, so llama-server's `timings`, which are always sent, are the fallback."""
+    """Return the token usage that a stream chunk reports, or an empty dict. If the chunk has no
+    `usage` field, the token counts in llama-server's `timings` field are used."""
     usage = _object(chunk.get("usage"))
     match chunk.get("timings"):
         case {"cache_n": int(cached), "prompt_n": int(new), "predicted_n": int(said)} if not usage:

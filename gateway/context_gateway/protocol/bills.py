@@ -11,7 +11,8 @@ from context_windows import read_usage
 BYTES_PER_TOKEN = 4
 """The bytes per token that estimates assume: a rule of thumb for English text in UTF-8."""
 LINE_BYTES_MAX = 16 << 10
-"""The longest incomplete line that `UsageFilter` buffers. A usage-only chunk is always shorter."""
+"""The maximum number of bytes of an incomplete stream line that `UsageFilter` holds back. A longer
+line cannot be the usage chunk that the filter removes, so it is passed on at once."""
 
 _TEXTS = ("content", "refusal", "reasoning_content", "reasoning")
 
@@ -46,11 +47,11 @@ def estimated_tokens(size_bytes: int) -> int:
 
 
 class UsageFilter:
-    """Removes usage data from a Chat Completions stream, for an app that did not ask for it.
+    """Removes token usage data from a Chat Completions stream, for an app that did not ask for it.
 
-    The gateway sets `stream_options.include_usage` for its own accounting. That adds a final chunk
-    with the usage, and `"usage": null` to all other chunks (see OpenAI's reference for
-    `stream_options`). The final chunk has no choices, which would break many apps.
+    The gateway requests the usage for its own accounting, with `stream_options.include_usage`. The
+    server then sends an extra chunk with an empty `choices` list, which would break many apps. This
+    filter removes that chunk, and `"usage": null` from all other chunks.
     """
 
     def __init__(self) -> None:

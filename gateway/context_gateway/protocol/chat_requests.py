@@ -17,8 +17,8 @@ _SESSION_HEADERS = ("X-OpenWebUI-Chat-Id", "X-Session-Id", "Session-Id", "Sessio
 _STORE_FIELDS = frozenset(
     {"pinned", "hidden", "open", "token_count", "inserted_at", "metadata", "usage"}
 )
-"""Message fields that control the library and the store. They are removed from incoming messages,
-because callers of the gateway must not set them."""
+"""The message fields that have a special meaning to Context Store, such as `pinned`, which keeps a
+message in every window. The gateway removes them from requests, so callers cannot set them."""
 
 
 class ChatRequest(NamedTuple):
@@ -26,7 +26,8 @@ class ChatRequest(NamedTuple):
     """The complete request body, unchanged."""
     model: str
     messages: list[Json]
-    """The request's messages, without the store's control fields such as `pinned`."""
+    """The request's messages, without fields that are reserved for Context Store, such as
+    `pinned`."""
     tools: Any
 
     @property
@@ -62,10 +63,10 @@ def parse_chat_request(data: bytearray) -> ChatRequest:
 
 
 def chat_names(fields: Mapping[str, Any], headers: Mapping[str, str]) -> Json:
-    """Return the metadata that identifies a request's chat, from a body of either API and headers.
+    """Extract the metadata that identifies a chat from a request's body (`fields`) and headers.
 
-    The result contains `user` and `session` if the request names them, and `"memory": "false"` if
-    the request opts out of recall (the store's search of past chats).
+    The result contains `user` and `session` if the request names them. It also contains
+    `"memory": "false"` if the request asks to exclude the chat from searches of past chats.
     """
     metadata = object_or_empty(fields.get("metadata"))
     users = [

@@ -1,17 +1,17 @@
-"""Generates and parses ids that encode where their object is stored, so no index is needed.
+"""Generates and parses the ids of responses and items. Each id contains the id of its stored chat.
 
     msg_  CCCCCCCCCCCCCC  DDDDDDDD  NNNNNNNN  0
-          chain           digest    nonce     position in the response
+          chat id         digest    nonce     position in the response
 
-The chain is the stored chat that contains the object. In the ids of a response and its output
-items, the digest is a hash of the client's input and the nonce. So when a client sends its whole
-history again, the ids in it show which stored response it continues.
+So an object can be fetched by its id alone, without a lookup table. The nonce makes the id unique.
+In the ids of a response and its output, the digest is a hash of the request's input and the nonce.
+It shows whether a client that resends its history has changed that input.
 
-Anyone who has an id, and an API key with access to its chain, may read that object. The id of a
-tool call stays below OpenAI's limit of 40 characters.
+Anyone who has an id, and an API key with access to its chat, may read that object. The id of a tool
+call stays below OpenAI's limit of 40 characters.
 
-Ids remain after their messages are erased, so any part of an id that is derived from a user's text
-must come from a `Hasher`, which uses a secret.
+Ids remain after their messages are erased. So any part of an id that is derived from a user's text
+must come from a `Hasher`, whose secret prevents guessing the text.
 """
 
 import re
@@ -24,8 +24,9 @@ import msgspec
 
 CHAIN_CHARS, DIGEST_CHARS = 14, 8
 INPUT, ADDED = "0" * DIGEST_CHARS, "1" * DIGEST_CHARS
-"""Reserved nonces for the ids of items that the model did not generate. `INPUT` is for the input of
-a response, and `ADDED` is for items added directly to a conversation."""
+"""Markers inside an item's id which show that the model did not generate the item. They replace the
+id's random part. `INPUT` marks a request's input, and `ADDED` marks an item that a client added
+directly to a conversation."""
 
 _DIGITS = string.digits + string.ascii_letters
 _CHAIN = re.compile(f"conv_([0-9A-Za-z]{{{CHAIN_CHARS}}})")
@@ -55,8 +56,8 @@ class Hasher:
         self._key = blake2b(secret, digest_size=32).digest()
 
     def scoped(self, scope: object) -> "Hasher":
-        """Derive a separate hasher for `scope`, which is any JSON value such as a tenant or a user.
-        Equal data has different hashes in different scopes."""
+        """Return a new hasher whose secret also depends on `scope`, a JSON value such as a user's
+        name. Equal data has different hashes in different scopes."""
         return Hasher(self._key + msgspec.json.encode(scope, order="sorted"))
 
     def short(self, data: bytes) -> str:
@@ -70,7 +71,8 @@ class Hasher:
 
 
 class Group(NamedTuple):
-    """The part that is common to all ids of one response, or of one batch of input items."""
+    """The three components that all ids of one response, or of one batch of input items, share: the
+    stored chat's id (`chain`), a hash of the input (`digest`), and a `nonce`."""
 
     chain: str
     """The id of the stored chat that contains the items. For a conversation, this is also the
@@ -80,11 +82,10 @@ class Group(NamedTuple):
 
     @classmethod
     def of_response(cls, chain: str, input_digest: str, nonce: str) -> "Group":
-        """Build the id group of a response to the input whose keyed hash is `input_digest`.
-
-        The nonce is mixed into the digest, so equal inputs get different digests. Otherwise someone
-        could confirm a guess of the input by sending it and comparing the ids.
-        """
+        """Build the components that the ids of a response and its output items share. `chain` is
+        the id of the stored chat, and `input_digest` is a hash of the request's input."""
+        # Mix the nonce into the digest, so that equal inputs get different digests. Otherwise
+        # someone could confirm a guess of the input by sending it and comparing the ids.
         return cls(chain, digest_text(f"{input_digest}{nonce}".encode()), nonce)
 
     def answers(self, input_digest: str) -> bool:
@@ -100,8 +101,11 @@ class Group(NamedTuple):
         return self.nonce not in (INPUT, ADDED)
 
     def item_id(self, kind: str, position: int) -> str:
-        """Return the id of the item at `position`. `kind` selects the id's prefix: it is the item's
-        type, or "call" for a `call_id`."""
+        """Return the id for the item at index `position` of the response or input batch.
+
+        `kind` selects the id's prefix, such as `msg_`. Pass the item's type, or "call" to get the
+        `call_id` of a tool call.
+        """
         return f"{_PREFIXES.get(kind, 'msg')}_{self._body}{position}"
 
     @property
@@ -128,8 +132,8 @@ def random_text(chars: int = DIGEST_CHARS) -> str:
 
 
 def digest_text(data: bytes) -> str:
-    """Return a short hash that uses no secret. Use it only for ids and keys, never for users'
-    text."""
+    """Return a short hash of `data` that uses no secret. Never use it for users' text, because
+    anyone could check a guess of the text against the hash."""
     return _base62(int.from_bytes(blake2b(data, digest_size=8).digest()), DIGEST_CHARS)
 
 

@@ -22,7 +22,8 @@ RESULTS = ("function_call_output", "custom_tool_call_output", "tool_search_outpu
 REFERENCE, COMPACTION = "item_reference", "compaction"
 ADDITIONAL_TOOLS = "additional_tools"
 LOADERS = (ADDITIONAL_TOOLS, "tool_search_output")
-"""The types of the items that make additional tools available to the model."""
+"""The types of Responses API input items that contain tool definitions, which the model may use in
+addition to the request's `tools`."""
 ROLES = ("user", "assistant", "system", "developer")
 
 _NEEDED = {
@@ -32,7 +33,8 @@ _NEEDED = {
     "custom_tool_call": "call_id",
     "custom_tool_call_output": "call_id",
 }
-"""Maps an item type to a required string field. Without that field, the item would be lost."""
+"""Maps the type of an input item to the name of a string field that it must have. A request with an
+item that lacks this field is rejected."""
 
 _canonical = msgspec.json.Encoder(order="sorted").encode
 
@@ -103,10 +105,10 @@ def loaded_tools(items: Sequence[Json]) -> list[Any]:
 
 
 def envelopes_first(items: Sequence[Json]) -> list[Json]:
-    """Return the items with each trailing envelope moved before the model output that it signs.
+    """Reorder items so that a provider's signature comes before the model output that it signs.
 
-    An envelope is a reasoning item that carries a provider's signatures. A stream may deliver it
-    after the output, but the window attaches reasoning to the items that follow it.
+    A signature is carried by a reasoning item without text, which a stream may deliver after the
+    output. The library expects reasoning to come first.
     """
     ordered: list[Json] = []
     start = 0  # The index at which the trailing run of assistant messages and tool calls begins.
@@ -122,8 +124,9 @@ def envelopes_first(items: Sequence[Json]) -> list[Json]:
 
 
 def prefix_digests(seed: object, items: Sequence[Json]) -> list[bytes]:
-    """Return a hash for every prefix of `items`: entry n covers `seed` and the first n items. The
-    hashes use no secret, so they must not be stored."""
+    """Return a hash for every prefix of `items`: entry n covers `seed` and the first n items. Do
+    not store these hashes: they use no secret, so anyone could check a guess of the text against
+    them."""
     running = blake2b(_canonical(seed), digest_size=16)
     digests = [running.digest()]
     for item in items:

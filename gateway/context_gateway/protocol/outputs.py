@@ -5,12 +5,11 @@
         send(output.feed(chunk))
     closing = output.finish()       # The caller stores `output.items` before it sends these.
 
-Invariant: tool calls are marked as done only in `finish`, because clients run a tool call as soon
-as it is done.
+Tool calls are marked as done only in `finish`, because clients run a call as soon as it is done.
 
-Data for which the Responses API has no field, such as signatures, is packed into an *envelope*: the
-`encrypted_content` of a reasoning item. An envelope may be emitted after the output that it signs.
-`envelopes_first` corrects that order before a window is built.
+Some providers sign their model's reasoning, and expect the signature back in the next request. The
+Responses API has no field for such data, so it is packed into the `encrypted_content` of a
+reasoning item. The code calls this an *envelope*.
 """
 
 import re
@@ -27,22 +26,21 @@ from context_gateway.protocol.tools import Tool, Tools, tools_named
 from context_windows.responses import Envelope, arguments_value, foreign_fields
 
 CUT, FILTERED = "max_output_tokens", "content_filter"
+# Besides OpenAI's values, the table has those of TGI, Together, Mistral and Z.ai, and of proxies
+# for Claude and Gemini.
 ENDINGS: dict[str, str | None] = {
     **dict.fromkeys(("stop", "tool_calls", "function_call", "eos", "eos_token", "stop_sequence")),
     **dict.fromkeys(("end_turn", "tool_use")),
     **dict.fromkeys(("length", "max_tokens", "model_length", "model_context_window_exceeded"), CUT),
     **dict.fromkeys(("content_filter", "sensitive", "safety", "recitation", "refusal"), FILTERED),
 }
-"""Maps a model's `finish_reason` to the reason why the response is incomplete, or to None if it is
-complete. An unlisted `finish_reason` is a failure.
-
-Besides OpenAI's values, the table has those of TGI, Together, Mistral and Z.ai, and of proxies for
-Claude and Gemini.
-"""
+"""Maps each known `finish_reason` of Chat Completions to the reason that the Responses API gives
+for an incomplete response, or to None if the response is complete. An unlisted value is an
+error."""
 
 OWN_CALL_ID_CHARS_MAX = 64
-"""The longest tool call id from a model that the gateway replaces with its own id. A longer id
-contains a signature that the model expects back, so it is kept."""
+"""The length in characters above which a model's tool call id is passed on unchanged. The gateway
+normally substitutes its own id, but such a long id contains data that the provider expects back."""
 
 _JSON_STRING = re.compile(r'(?s)"(?>[^"\\]++|\\.)*+"?')
 
@@ -51,14 +49,15 @@ _TEXT_EVENTS = {
     "refusal": ("response.content_part", "response.refusal", "refusal"),
     "summary_text": ("response.reasoning_summary_part", "response.reasoning_summary_text", "text"),
 }
-"""Maps the type of a content part to three names: the prefix of the part's events, the prefix of
-its text events, and the field that contains its text."""
+"""Maps the type of a content part to the names used when streaming it, in this order: the prefix of
+the events that add and finish the part, the prefix of the events that carry its text, and the
+part's field that holds the text."""
 
 
 @dataclass(slots=True)
 class _Open:
-    """An output item that is still being streamed. `kind` is the type of its only content part, or
-    the item's type for a tool call."""
+    """An output item of a response that is still being streamed. `kind` says what is streamed, such
+    as "output_text", "summary_text" (reasoning) or "function_call"."""
 
     kind: str
     item: Json
@@ -85,7 +84,8 @@ class Output:
         self._sent = Envelope({}, {})
         self._text: _Open | None = None
         self._calls: dict[int, _Open] = {}
-        """The output items of the tool calls, keyed by their index in `Answer.calls`."""
+        """The output item for each tool call that has started streaming, keyed by the call's
+        position among the model's tool calls."""
 
     def feed(self, chunk: Json) -> list[Json]:
         self.answer.feed(chunk)
@@ -129,11 +129,10 @@ class Output:
         return events + self._add_envelope()
 
     def _is_cut(self, call: Call) -> bool:
-        """Whether a tool call's arguments were truncated by the output token limit.
-
-        vLLM reports the finish reason `tool_calls` even in that case. Other errors in the arguments
-        are left to the app, which reports them to the model.
-        """
+        """Whether a tool call's JSON arguments are unfinished, which means that the model hit its
+        output token limit. The `finish_reason` cannot tell, because vLLM reports `tool_calls` even
+        then."""
+        # Other errors in the arguments are left to the app, which reports them to the model.
         if text := "".join(call.arguments).strip():
             bare = _JSON_STRING.sub("", text)
             return text.startswith("{") and bare.count("{") > bare.count("}")
@@ -196,8 +195,12 @@ class Output:
         return [added, _done(opened)]
 
     def _envelope(self) -> Json:
-        """Pack the provider-specific fields that were not sent yet, such as signatures, into the
-        `encrypted_content` field for a reasoning item. Returns an empty dict if nothing is new."""
+        """Pack the provider's extra fields, such as signatures of reasoning, so that they can be
+        sent to the client in a reasoning item.
+
+        Returns `{"encrypted_content": ...}` with the fields that are new since the last call, or an
+        empty dict if there are none.
+        """
         message, calls = self.answer.message(), self.answer.calls
         fields, ids = foreign_fields(message), [self._call_id(*each) for each in enumerate(calls)]
         own_ids = {call.id: own for call, own in zip(calls, ids, strict=True) if call.id}
@@ -233,6 +236,8 @@ class Output:
         elif tool and tool.kind == "tool_search":
             item = {"type": TOOL_SEARCH_CALL, "execution": "client", "arguments": {}}
         elif tool and _asks_for_encryption(tool):
+            # State that no argument is encrypted. Otherwise Codex forwards the argument to another
+            # agent as OpenAI ciphertext.
             item["encrypted_function_args"] = []
         item |= {"call_id": self._call_id(at, call), "status": "in_progress"}
         return self._open(item["type"], item)
@@ -246,11 +251,7 @@ class Output:
 
 
 def _asks_for_encryption(tool: Tool) -> bool:
-    """Whether the tool's schema marks an argument as `encrypted`.
-
-    Codex forwards such an argument to another agent as OpenAI ciphertext, unless the tool call
-    states that no argument is encrypted.
-    """
+    """Whether the tool's schema marks any argument as `encrypted`, as some tools of Codex do."""
     schema = object_or_empty(tool.definition["function"]["parameters"])
     arguments = object_or_empty(schema.get("properties")).values()
     return any(object_or_empty(each).get("encrypted") for each in arguments)

@@ -28,22 +28,29 @@ from context_gateway.protocol.histories import is_system, text_of
 from context_gateway.protocol.ids import Hasher
 
 FINGERPRINT = "gateway:fingerprint"
-"""The metadata key for a stored item's fingerprint: a hash of the item and all items before it."""
+"""The metadata key under which a stored message keeps a hash of itself and all messages before it.
+The hash is used to find the stored chat for a request that has no ids."""
 OPENING = "gateway:opening"
-"""The metadata key under which a stored chat keeps a hash of its first two turns."""
+"""The metadata key under which a stored chat keeps a hash of its first two turns. Searching for
+that hash finds the chat for a request that has no ids."""
 TURN_PREFIX = "gateway:turn:"
-"""The prefix of the metadata keys by which a stored chat is found. The rest of each key is the hash
-of a recent turn, and the value is true."""
+"""The prefix of the metadata keys that let a request without ids find its stored chat. A chat has
+one entry `"gateway:turn:<hash>": true` for each of its recent turns (a question and its answer)."""
 
 TURNS_KEPT, TURN_FIELDS_MAX = 4, 128
-"""How many of a history's newest turns are indexed in its stored chat's metadata, and the maximum
-number of indexed turns per stored chat. The maximum is higher because each branch has its own
-newest turns, and may belong to another caller."""
+"""Limits on the hashes of turns (a question and its answer) that are saved in a chat's metadata, so
+that later requests can find the chat.
+
+Each request saves its last `TURNS_KEPT` turns. A chat keeps at most `TURN_FIELDS_MAX` hashes across
+all its branches.
+"""
 TURNS_TRIED = 16
-"""How many of a history's newest turns are looked up to find its stored chat. One is not enough,
-because the latest turns may not have been recorded."""
+"""How many of a request's latest turns (a question and its answer) are searched for in the store to
+find its chat. One is not enough, because the very latest turns may not have been saved."""
 STARTS_TRIED = 100
-"""The maximum number of positions in a stored chat that are tried as the start of a history."""
+"""The maximum number of stored messages that are tried as the counterpart of a request's first
+message. Some apps send only their last turns, so a request can start anywhere in the stored
+chat."""
 
 _NOT_COMPARED = frozenset({"id", "status", "cache_control", "metadata", "hidden"})
 _canonical = msgspec.json.Encoder(order="sorted").encode
@@ -51,14 +58,15 @@ _canonical = msgspec.json.Encoder(order="sorted").encode
 
 @dataclass(frozen=True, slots=True)
 class Alignment:
-    """One way in which the first messages of a request's history match the messages of a stored
-    chat."""
+    """The result of lining up a request's messages with a stored chat: where in the chat they
+    start, and how many of them match."""
 
     origin: str
-    """The fingerprint of the stored message just before the history starts, or an empty string if
-    the history starts at the beginning of the stored chat."""
+    """The hash of the stored message that comes just before the request's first message. Empty if
+    the request starts at the beginning of the stored chat."""
     fingerprints: list[str]
-    """The fingerprint (running hash) of every message in the history, continuing from `origin`."""
+    """For each message of the request, a hash of the chat up to that message. A stored message with
+    the same hash is a match."""
     messages: int
     """The number of messages at the start of the history that match stored messages."""
     answers: int
@@ -66,8 +74,8 @@ class Alignment:
 
 
 class History:
-    """A list of messages with the hashes that are needed to find it in the store. Malformed
-    messages never cause an exception."""
+    """A request's messages, with the hashes that are needed to find the same chat in the store when
+    the request has no ids. Malformed messages never cause an exception."""
 
     def __init__(self, hasher: Hasher, messages: Sequence[Json]) -> None:
         self.hasher, self.messages = hasher, messages
@@ -75,7 +83,8 @@ class History:
         """The system messages at the start of the history."""
         self._digests = [""] * len(self.prompt) + _digests(hasher, messages[len(self.prompt) :])
         self.answer_ends = _answer_ends(messages)
-        """For each answer of the model, the index just after its last message."""
+        """The index in `messages` just after each answer of the model. Consecutive messages from
+        the model, such as reasoning and tool calls, count as one answer."""
 
     def extended(self, answer: Sequence[Json]) -> "History":
         """Return a copy of this history with the model's new messages appended."""
@@ -93,22 +102,25 @@ class History:
         return shorter
 
     def is_compared(self, position: int) -> bool:
-        """Whether the message at `position` counts when histories are compared. The system prompt
-        and reasoning do not count."""
+        """Whether the message at index `position` is used when comparing this history with a stored
+        chat. The system prompt and reasoning are ignored, because apps change or drop them."""
         return bool(self._digests[position])
 
     def fingerprints(self, before: str = "", start: int = 0) -> list[str]:
-        """Return the fingerprint (running hash) of each message from index `start` on.
+        """Return a running hash for each message from index `start` on. Each hash covers the
+        message and all messages before it.
 
-        `before` is the fingerprint of the preceding message. A message that is not compared, such
-        as reasoning, repeats the previous fingerprint.
+        `before` is the hash of the chat before index `start`. The system prompt and reasoning are
+        ignored, so those messages repeat the previous hash.
         """
         return [*self._fingerprints(before, start)]
 
     def with_fingerprints(self, before: str, start: int) -> tuple[list[Json], str]:
-        """Return the messages from index `start` on, each with its fingerprint (running hash) in
-        its metadata, and the last fingerprint. `before` is the fingerprint of the preceding
-        message."""
+        """Return the messages from index `start` on, ready to store, and the whole chat's hash.
+
+        Each message's metadata gets a hash of the chat up to that message. `before` is the hash of
+        the chat before index `start`.
+        """
         fingerprints, messages = self.fingerprints(before, start), [*self.messages[start:]]
         for at, fingerprint in enumerate(fingerprints):
             if self.is_compared(start + at):
@@ -116,14 +128,17 @@ class History:
         return messages, fingerprints[-1] if fingerprints else before
 
     def turn_fields(self, count: int) -> list[str]:
-        """Return the metadata keys that index the newest `count` turns, oldest first."""
+        """Return a metadata key for each of the last `count` turns (a question and its answer),
+        oldest first. Each key contains a hash of its turn, and is used to find the chat in the
+        store."""
         turns = [*pairwise([0, *self.answer_ends])][-count:]
         digests = ("".join(self._digests[start:end]).encode() for start, end in turns)
         return [TURN_PREFIX + self.hasher.short(each) for each in digests]
 
     def answer_pairs(self) -> list[str]:
-        """Return a hash for each of the last two pairs of consecutive model answers, older first.
-        These hashes stay the same when an app rewrites the question between two answers."""
+        """Return up to two hashes that identify this chat by the model's answers alone, in case the
+        app rewrites its questions. The last hash covers the last two answers; the hash before it
+        covers the third-last and second-last answers."""
         answers = [self._digests[end - 1] for end in self.answer_ends[-3:]]
         return [first + second for first, second in pairwise(answers)]
 
@@ -142,10 +157,10 @@ class History:
         return found
 
     def metadata_patch(self, metadata: Json, *, is_whole: bool) -> Json:
-        """Return the JSON merge patch that indexes this history in a stored chat's `metadata`, so
-        that the next request finds the chat.
+        """Return the update to a stored chat's `metadata` that lets the next request find the chat.
 
-        `is_whole` is true if the history starts at the beginning of the stored chat.
+        The update is a JSON merge patch that adds hashes of this history's latest turns and removes
+        outdated ones. `is_whole` is true if the history starts at the beginning of the stored chat.
         """
         own = self.turn_fields(TURNS_TRIED)
         newest = own[-TURNS_KEPT:]
@@ -159,10 +174,10 @@ class History:
         return patch
 
     def align(self, stored: Mapping[str, int]) -> Iterator[Alignment]:
-        """Yield each way in which this history matches a stored chat.
+        """Yield each way in which this history's messages line up with those of a stored chat.
 
-        `stored` maps the fingerprints of the stored messages to their sequence numbers. A match may
-        start in the middle of the stored chat, because some apps send only their last turns.
+        `stored` maps the hashes of the stored messages to their sequence numbers. A match may start
+        in the middle of the stored chat, because some apps send only their last turns.
         """
         whole = self.fingerprints()
         for position in reversed(range(len(whole))):
@@ -192,8 +207,8 @@ class History:
 
 
 def without_fingerprint(item: Json) -> Json:
-    """Return the item without the metadata that `History.with_fingerprints` added. Items have no
-    other metadata."""
+    """Return a stored item without its `metadata` field. That field holds only a hash for the
+    gateway's own use, which clients and models should not see."""
     return {name: item[name] for name in item if name != "metadata"} if "metadata" in item else item
 
 
@@ -248,8 +263,8 @@ def _plain_arguments(arguments: Any) -> Any:
 
 
 def _plain_content(content: Any) -> Any:
-    """Normalize message content for comparison. A list of text parts becomes one string, and
-    `cache_control` is removed, because apps move it with each request."""
+    """Normalize a message's content, so that it compares equal when an app sends it again. A list
+    of text parts becomes one string, and prompt cache markers (`cache_control`) are removed."""
     if not (isinstance(content, list) and all(isinstance(part, dict) for part in content)):
         return content
     if all(isinstance(part.get("text"), str) for part in content):
@@ -258,8 +273,8 @@ def _plain_content(content: Any) -> Any:
 
 
 def _digests(hasher: Hasher, messages: Sequence[Json]) -> list[str]:
-    """Return a hash of each normalized message, or an empty string if the message is not
-    compared."""
+    """Return a hash of each message's content, for comparing chats. A message with nothing to
+    compare, such as reasoning, gets an empty string."""
     return [hasher.long(_canonical(kept)) if kept else "" for kept in map(essence, messages)]
 
 

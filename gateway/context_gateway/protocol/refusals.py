@@ -1,7 +1,7 @@
 """Extracts a model's limits from a Chat Completions server's errors and its list of models.
 
-Each server words its "prompt too long" error differently. The patterns here only avoid guessing:
-the `limits` module also retries with a smaller prompt after an unrecognized 400.
+Each server words its "prompt too long" error differently, and this module recognizes the known
+wordings. After any other error with status 400, the gateway has to guess a smaller prompt size.
 """
 
 import re
@@ -26,11 +26,13 @@ _PROMPT = re.compile(
 )
 _IMAGES = re.compile(r"(?:at most|more than|maximum of|up to|only) (\d{1,4}) image", re.IGNORECASE)
 _LIMIT_NAMES = ("max_model_len", "max_input_tokens", "context_length", "context_window")
-"""The fields for a model's context length in `/v1/models`, as used by vLLM and SGLang, LiteLLM,
-OpenRouter, and Groq, in that order."""
+"""The field names under which servers report a model's context length in `/v1/models`:
+`max_model_len` (vLLM, SGLang), `max_input_tokens` (LiteLLM), `context_length` (OpenRouter) and
+`context_window` (Groq)."""
 
 TEXT_CHARS_MAX = 2_000
-"""The maximum number of characters read from an error. Some servers quote the whole request."""
+"""The maximum number of characters read from a model server's error message. Some servers include
+the whole request in the message."""
 
 
 def error_text(body: Any) -> str:

@@ -9,8 +9,9 @@ _PARTS = {
     "refusal": ("content_part", "refusal", "refusal"),
     "summary_text": ("reasoning_summary_part", "reasoning_summary_text", "text"),
 }
-"""Maps the type of a content part to three names: the prefix of the part's events, the prefix of
-its text events, and the field that contains its text."""
+"""Maps the type of a content part to the names used when streaming it, in this order: the prefix of
+the events that add and finish the part, the prefix of the events that carry its text, and the
+part's field that holds the text."""
 _CALLS = {
     "function_call": ("function_call_arguments", "arguments"),
     "custom_tool_call": ("custom_tool_call_input", "input"),

@@ -1,4 +1,4 @@
-"""Parses `POST /v1/responses`, and derives the model's options and the fields to echo back."""
+"""Parses the body of `POST /v1/responses`, and translates its options for Chat Completions."""
 
 import json
 from dataclasses import dataclass, replace
@@ -17,9 +17,9 @@ Metadata = Annotated[dict[str, str], Meta(max_length=16)]
 Shape = TypeVar("Shape")
 
 SETTING_BYTES_MAX = 2 << 20
-"""The maximum size of a request without its history, so mainly of its tools and instructions. That
-is about half a million tokens. Fitting copies this data several times, and a stream repeats it
-three times."""
+"""The maximum size in bytes of a request apart from its messages, which mainly limits its tools and
+instructions. It is about half a million tokens. Larger requests are rejected, because the gateway
+holds several copies of this data in memory."""
 
 USER_CHARS_MAX = 1_000
 """The longest user or session name that is stored as it is. A longer name is stored as its hash."""
@@ -40,8 +40,9 @@ class Reasoning(msgspec.Struct):
 
 
 class Sampling(msgspec.Struct, omit_defaults=True):
-    """Sampling options that are passed to the model unchanged. The fields after `top_p` are
-    extensions, which clients send through the SDK's `extra_body`."""
+    """Sampling options that are passed to the model server unchanged. Only `temperature` and
+    `top_p` are arguments of OpenAI's SDK; clients send the remaining options through its
+    `extra_body`."""
 
     temperature: float | None = None
     top_p: float | None = None
@@ -113,12 +114,14 @@ class Request:
 
     @property
     def is_private(self) -> bool:
-        """Whether the request excludes its chat from recall, the store's search of past chats."""
+        """Whether the request asks to exclude its chat from searches of past chats, by setting the
+        metadata `"memory": "false"`."""
         return (self.body.metadata or {}).get("memory") == "false"
 
     def with_loaded(self, loaded: list[Any]) -> "Request":
-        """Return a copy of the request whose tools include `loaded`: the tools that items of the
-        chat have added, for example by a tool search. Raises `ApiError` for an invalid tool."""
+        """Return a copy of the request with the tool definitions in `loaded` added to its tools.
+        These are tools found in the chat itself, for example in the result of a tool search. Raises
+        `ApiError` for an invalid tool."""
         choice, tools = _parse_tools(self.body, loaded)
         return replace(self, tools=tools, tool_choice=choice, loads_tools=bool(loaded))
 
@@ -236,10 +239,9 @@ def parse_request(data: bytearray, truncation: Truncation) -> Request:
 
 
 def as_name(given: object) -> str | None:
-    """Convert a user or session identifier to a string, or to None if it is null or empty.
-
-    Different values give different strings, except that 42 and "42" are equal, as in the store.
-    """
+    """Convert a user or session identifier of any JSON type to a string, or to None if it is null
+    or empty. A very long identifier is replaced by its hash."""
+    # Different values give different strings, except that 42 and "42" are equal, as in the store.
     if given is None or given == "":
         return None
     if isinstance(given, str):  # A header may contain bytes that are not valid UTF-8.

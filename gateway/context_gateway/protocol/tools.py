@@ -6,13 +6,14 @@ from typing import Any, NamedTuple
 from context_gateway.protocol.errors import Json, invalid, object_or_empty, unsupported
 from context_windows.responses import qualified_name
 
+# The store renders past calls of custom tools with the same single argument.
 _CUSTOM_PARAMETERS = {
     "type": "object",
     "properties": {"input": {"type": "string"}},
     "required": ["input"],
 }
-"""The parameter schema for a custom (free-text) tool that is presented to the model as a function.
-The store renders past calls of custom tools with the same single argument."""
+"""The JSON schema of a function with one string argument, `input`. Custom tools of the Responses
+API take free text, which Chat Completions lacks, so the model sees them as such functions."""
 
 
 class Tool(NamedTuple):
@@ -31,10 +32,11 @@ Tools = dict[str, Tool]
 
 
 def parse_tools(given: Sequence[Json], loaded: Sequence[Any]) -> Tools:
-    """Convert the request's tools, and the tools that input items have `loaded`, to functions.
+    """Convert tools of the Responses API to Chat Completions functions, keyed by function name.
 
-    A later definition replaces an earlier one with the same name. Raises `ApiError` for a hosted
-    tool, which the provider would have to run.
+    `given` is the request's `tools` list. `loaded` are tools defined in the chat itself, for
+    example by a tool search; they replace earlier tools of the same name. Raises `ApiError` for a
+    tool that OpenAI would have to run, such as file search.
     """
     tools: Tools = {}
     for at, tool in enumerate([*given, *map(object_or_empty, loaded)]):
@@ -104,6 +106,6 @@ def _chosen(tools: Tools, choice: Json) -> str | None:
 
 
 def tools_named(tools: Tools, name: str) -> list[str]:
-    """Return the keys of all tools that `name` may refer to. Models may omit a tool's namespace,
-    because prompts do."""
+    """Return the keys of all tools that `name` may refer to. The name may lack the tool's
+    namespace, so several tools can match."""
     return [name] if name in tools else [key for key, tool in tools.items() if tool.name == name]

@@ -32,7 +32,8 @@ Result = TypeVar("Result")
 
 SERVICES = web.AppKey("services", Services)
 TENANT = web.RequestKey("tenant", Tenant)
-"""The request key for the caller's `Tenant`. It is not set if the gateway has no store."""
+"""The key under which an aiohttp request holds the caller's store client and permissions (a
+`Tenant`). It is not set if the gateway has no store."""
 BODY = web.RequestKey("body", bytearray)
 
 
@@ -85,8 +86,8 @@ def respond(body: Json, status: int = 200) -> web.Response:
 
 
 def attempt_of(request: web.Request) -> Attempt:
-    """Read a request's idempotency key and retry count from its headers. The result's `body` hash
-    is not filled in yet."""
+    """Read the headers by which a repeated request is recognized: `Idempotency-Key`, and the retry
+    count that OpenAI's SDKs send."""
     if TENANT not in request:
         return Attempt()
     given = request.headers.get("Idempotency-Key", "")

@@ -1,5 +1,4 @@
-"""The handlers under `/v1/conversations`. A conversation and its metadata are stored as one context
-of the store."""
+"""The handlers under `/v1/conversations`. Each conversation is kept as one chat in the store."""
 
 from datetime import datetime
 from typing import Annotated, Any

@@ -115,8 +115,11 @@ async def input_tokens(request: web.Request) -> web.Response:
 
 @routes.post("/v1/responses/compact")
 async def compact(request: web.Request) -> web.Response:
-    """Store the input, and return a single compaction item that refers to it. No summary is needed,
-    because the gateway fits every window anyway."""
+    """Handle `POST /v1/responses/compact`, with which a client asks to shrink a long history.
+
+    Instead of summarizing, the gateway stores the history and returns one small item that refers to
+    it. The client sends that item in place of the history from then on.
+    """
     asked, tenant = await _parse(request), request[TENANT]
     if asked.conversation:
         raise unsupported("compacting a conversation", "Its window always fits.", "conversation")
