@@ -215,6 +215,7 @@ def gateway(
             port=settings.port,
             print=announce,
             access_log=None,
+            auto_decompress=False,  # `protocol.compression` does it.
             read_bufsize=READ_BUFFER_BYTES,
             handler_cancellation=True,
             keepalive_timeout=IDLE_S,

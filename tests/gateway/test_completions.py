@@ -1,7 +1,9 @@
 """`/v1/chat/completions` replaces the messages of a request, and nothing else."""
 
+import gzip
 import json
 import threading
+import zlib
 from collections.abc import Iterator
 
 import httpx
@@ -232,6 +234,22 @@ def test_a_chat_far_above_an_unknown_limit_is_answered_at_once(alone: Gateway, p
     plain.plays.extend([(400, {"error": "The prompt is too long."})] * 4)
     alone.chat(talk(200), model="far").raise_for_status()
     assert len(plain.requests) == 5 and len(plain.said()) < 60
+
+
+def test_a_compressed_body_is_read_or_gets_a_clear_error(gateway: Gateway, model: Model):
+    body = json.dumps({"model": "gpt-4o", "messages": [user("Hi")], "user": "a" * 200}).encode()
+    padded = body + b" " * 300_000
+
+    def sent(content: bytes, coding: str) -> httpx.Response:
+        headers = {"Content-Encoding": coding}
+        return gateway.http.post("/chat/completions", content=content, headers=headers)
+
+    for content, coding in ((gzip.compress(padded), "gzip"), (zlib.compress(body), "deflate")):
+        sent(content, coding).raise_for_status()
+        assert model.requests[-1]["messages"] == [user("Hi")]
+    for damaged in (gzip.compress(body)[:-9], gzip.compress(body) + b"more", body):
+        assert "not valid gzip" in sent(damaged, "gzip").json()["error"]["message"]
+    assert error_of(sent(body, "br")) == (415, "unsupported_media_type")
 
 
 def test_a_long_question_arrives_whole_or_is_refused(gateway: Gateway, model: Model):

@@ -2,7 +2,7 @@
 
 import asyncio
 import ipaddress
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import suppress
 
 from aiohttp import web
@@ -10,6 +10,7 @@ from aiohttp.typedefs import Handler
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
 from context_gateway.admission import Admission
+from context_gateway.protocol.compression import decompressed
 from context_gateway.protocol.errors import ApiError, needs_store, not_found
 from context_gateway.routes import completions, conversations, responses
 from context_gateway.routes.calls import (
@@ -101,10 +102,13 @@ async def _authenticate(request: web.Request, handler: Handler) -> web.StreamRes
 async def _admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     if not request.path.startswith("/v1/") or request.match_info.http_exception is not None:
         return await handler(request)
-    length = None if "Content-Encoding" in request.headers else request.content_length
-    length = length if request.body_exists else 0
+    pieces: AsyncIterable[bytes] = request.content.iter_any()
+    length = request.content_length if request.body_exists else 0
+    coding = request.headers.get("Content-Encoding", "identity").lower()
+    if request.body_exists and coding != "identity":
+        pieces, length = decompressed(pieces, coding), None
     # Without a store, API keys are not verified, so all callers share one memory quota.
-    key_id, pieces = request[TENANT].key.id if TENANT in request else "", request.content.iter_any()
+    key_id = request[TENANT].key.id if TENANT in request else ""
     async with request.app[ADMISSION].admitted(key_id, length, pieces) as request[BODY]:
         response = await handler(request)
         with suppress(ConnectionError):  # The caller has disconnected.
