@@ -72,13 +72,18 @@ _SCREENSHOT_TYPES = ("computer_screenshot", "input_image")
 list."""
 _OPTION_FIELDS = frozenset(
     {
-        *("type", "annotations", "citations", "logprobs", "cache_control", "extras", "bedrock"),
-        *("prompt_cache_breakpoint", "providerOptions", "providerMetadata", "meta", "_meta"),
+        *("type", "annotations", "logprobs", "cache_control", "extras", "bedrock"),
+        *("prompt_cache_breakpoint", "providerOptions", "providerMetadata"),
     }
 )
 """The fields that SDKs put on any content block."""
 _TEXT_FIELDS = _OPTION_FIELDS | {"text"}
-_LINK_FIELDS = _OPTION_FIELDS | {"url", "filename", "detail", "source_type", *MIME_FIELDS}
+_MEDIA_FIELDS = _OPTION_FIELDS | {
+    *("url", "image", "image_url", "input_audio", "file", "source", "source_type", "detail"),
+    *("filename", "file_data", "file_url", "file_id", "fileId", "providerReference"),
+    *DATA_FIELDS,
+    *MIME_FIELDS,
+}
 
 _BEGINNINGS = (*IMAGE_STARTS, PDF_START)
 _HINTS = [
@@ -180,10 +185,12 @@ def _content_blocks(result: Piece) -> list[Part]:
     if isinstance(value, dict):
         is_screenshot = value.get("type") in _SCREENSHOT_TYPES and _is_block(value)
         return [value] if is_screenshot else []
-    if not isinstance(value, list) or not all(map(_is_block, value)):
+    if not isinstance(value, list):
         return []
-    is_declared = declared == "content" or result.part.get("content") is value
-    return value if is_declared or all(map(_has_only_block_fields, value)) else []
+    if declared == "content" or result.part.get("content") is value:
+        return value if any(map(_is_block, value)) else []
+    is_content = all(_is_block(each) and _has_only_block_fields(each) for each in value)
+    return value if is_content else []
 
 
 def _is_block(value: Any) -> bool:
@@ -203,13 +210,12 @@ def _has_only_block_fields(block: Part) -> bool:
     given = {name for name, value in block.items() if value is not None}
     if str(block.get("id")).startswith("lc_"):  # LangChain adds such ids to its blocks.
         given.remove("id")
-    if "text" in given:
-        return given <= _TEXT_FIELDS
-    # Only a block with an ordinary URL could be a tool's own data, so only its fields are checked.
-    return "url" not in given or str(block["url"]).startswith("data:") or given <= _LINK_FIELDS
+    return given <= (_TEXT_FIELDS if "text" in given else _MEDIA_FIELDS)
 
 
 def _content(part: Part, result: Piece) -> list[Piece]:
+    if not _is_block(part):  # A block that only one provider has, such as a search result.
+        return _output_pieces(part, result)
     text = part.get("text")
     if not isinstance(text, str):
         return read_part(_typed(part), result.message, result.position)
