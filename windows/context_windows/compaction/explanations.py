@@ -213,8 +213,8 @@ class Explanation:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every message is explained, so that no older record of a change needs to be
-        read."""
+        """Whether the reason is known for every message that the window lacks or has changed. If
+        so, no earlier compaction needs to be read."""
         return not self._unexplained and not self._edited
 
     def leave_out(self, items: Sequence[Item]) -> None:

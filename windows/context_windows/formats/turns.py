@@ -254,7 +254,8 @@ class Counts(msgspec.Struct, frozen=True, array_like=True):
     """
 
     _buckets: tuple[bytes, ...] = ()
-    """The concatenated hashes, divided into buckets by their first byte."""
+    """An 8-byte hash for each time that a name was added. A count searches only the bucket that
+    the first byte of the name's hash selects."""
 
     def __bool__(self) -> bool:
         return bool(self._buckets)

@@ -47,7 +47,7 @@ class Needs(NamedTuple):
     edits: Sequence[Sequence[str]] = ()
     """For each file edit, the existing lines that the edit quotes."""
     names: Sequence[str] = ()
-    """The file names and hashes that the answer's tool calls or commands use."""
+    """The file names and Git commit ids that the model uses in its next tool calls or commands."""
     todos: Sequence[str] = ()
     """The text of each open to-do item that the answer updates."""
 

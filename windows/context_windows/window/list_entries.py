@@ -66,7 +66,8 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def made_from(self) -> tuple[tuple[int, int], ...]:
-        """The entry's source message, as a range of sequence numbers."""
+        """The message that this value or quote comes from, as one (first, last) pair of sequence
+        numbers. Erasing that message also removes the value or quote."""
         return ((self.seq, self.seq),)
 
     @property

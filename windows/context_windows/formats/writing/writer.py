@@ -319,8 +319,8 @@ class Writer(msgspec.Struct, frozen=True):
         return Step(writer, count, finalized, rest, waits_for, calls, ends_with=ends_with)
 
     def _add_breakpoints(self, finalizing: _Run | None, end: _Run) -> Breakpoints:
-        """Add cache breakpoints, in place, to the output that will be reused (`finalizing`) and to
-        the output after it (`end`). Returns the state of the breakpoints between the two.
+        """Add cache breakpoints to the two sections of a request, in place. The next one repeats
+        `finalizing` unchanged, and writes `end` again. Returns the breakpoints that it inherits.
 
         Raises `CrossesBoundary` if a breakpoint in reused output would have to change.
         """
