@@ -82,12 +82,26 @@ def test_a_caller_corrects_one_fact_of_a_known_model() -> None:
     assert budgets[0] < 8_192 < 90_000 < budgets[1]
 
 
+def test_a_new_model_with_the_profile_of_an_older_one_gets_its_own_thinking_back() -> None:
+    thought = {"type": "thinking", "thinking": "Hm.", "signature": "c2ln"}
+    answer = {"role": "assistant", "content": [thought, {"type": "text", "text": "Hi"}]}
+    history = [HELLO, {**answer, "model": "claude-opus-9-20280101"}, HELLO]
+
+    window = fit(history, model="claude-opus-9", model_profile=model_profile("claude-opus-4-5"))
+
+    assert window.messages[1]["content"][0] == thought
+
+
 @pytest.mark.parametrize(
     ("arguments", "advice"),
     [
         ({"model_profile": {"context_tokens": 8}}, "must be a ModelProfile"),
         ({"model_profile": ACME, "model_family": "gpt-4"}, "takes the place of model_family"),
         ({"model_profile": dataclasses.replace(ACME, tokenizer="gpt2")}, "model_profile.tokenizer"),
+        (
+            {"model_profile": ModelProfile(rules=RequestRules(parallel_calls=False))},
+            "chat_template",
+        ),
         ({"model_profile": ModelProfile()}, "give a budget"),
     ],
 )

@@ -52,6 +52,8 @@ LOOKS_LIKE_BLOCKS = {
     "tickets": [TICKET, TICKET],
     "note": {**TICKET, "type": "text"},
     "notes": [{**TICKET, "type": "text"}],
+    "notes with meta": [{"type": "text", "text": "Printer", "meta": TICKET}],
+    "files": [{"type": "file", "file_id": "F1", "id": 4711, "log": LOG}],
     "search for images": [{"type": "image", "url": "https://a.test/1.png", "id": 4711, "log": LOG}],
 }
 
@@ -66,7 +68,19 @@ def test_a_tools_data_is_never_taken_for_a_content_block(source: str, data: Any)
         assert "4711" in sent and LOG in sent, format
 
 
+def test_an_image_is_found_beside_a_block_that_only_claude_has() -> None:
+    image = {"type": "image", "source": {"type": "url", "url": "https://a.test/1.png"}}
+    found = {"type": "search_result", "source": "wiki", "title": "Printers", "content": []}
+    result = {"type": "tool_result", "tool_use_id": "c1", "content": [image, found]}
+    messages = [HELLO, openai_step()[0], {"role": "user", "content": [result]}]
+    assert count(messages, model="claude-opus-4-5") > 1_000
+    *_, answered, shown = convert(messages, format="openai").messages
+    assert "Printers" in answered["content"] and shown["content"][-1]["type"] == "image_url"
+
+
 def test_count_drops_nothing() -> None:
+    tools = [{"name": "find", "description": LOG, "input_schema": {}, "defer_loading": True}]
+    assert count([], model=MODEL, tools=tools) == fit([], model=MODEL, tools=tools).used_tokens
     call, result = openai_step(content="word " * 100)
     assert count([result], model=MODEL) > 100
     parts = sum(count([each], model=MODEL) for each in (HELLO, call, result))
@@ -82,19 +96,34 @@ def test_a_question_loses_only_what_is_needed(policy: str, earlier: list[Json]) 
         window = fit([*earlier, question], model=MODEL, budget=budget, policy=policy)
     assert len(window.messages[-1]["content"]) > 0.85 * len(LOG)
     assert count(window.messages, model=MODEL) <= window.used_tokens <= budget
+    with pytest.warns(FitWarning, match="does not fit"):
+        fit([*earlier, question, *openai_step()], model=MODEL, budget=budget, policy=policy)
 
 
 @pytest.mark.parametrize("format", SDK_FORMATS)
 @pytest.mark.parametrize("model", [MODEL, "claude-opus-4-5", "gemini-2.5-pro", "qwen3:8b"])
 def test_a_tool_has_one_name_in_its_definition_and_its_calls(format: str, model: str) -> None:
     tools = [{"type": "function", "function": {"name": "fs.read", "parameters": {}}}]
-    window = convert([HELLO, *openai_step("fs.read")], format=format, model=model, tools=tools)
+    window = fit(
+        [HELLO, *openai_step("fs.read")],
+        format=format,
+        model=model,
+        tools=tools,
+        budget=9_000,
+        warn=False,
+    )
     sent = json.dumps(window.request)
     is_kept = format == "openai" and model in ("gemini-2.5-pro", "qwen3:8b")
     assert ("fs.read" in sent, "fs_read" in sent) == (is_kept, not is_kept)
-    assert (
-        any(each["code"] == "renamed" and each["seq"] is None for each in window.omitted) != is_kept
-    )
+    assert any("fs.read has the name fs_read" in each for each in window.warnings) != is_kept
+
+
+def test_tools_that_are_renamed_stay_apart() -> None:
+    tools = [{"type": "function", "function": {"name": name}} for name in ("天气", "搜索")]
+    with pytest.warns(FitWarning, match="has the name"):
+        window = fit([HELLO, *openai_step("搜索")], model=MODEL, format="openai", tools=tools)
+    first, second = (each["function"]["name"] for each in window.request["tools"])
+    assert first != second == window.messages[1]["tool_calls"][0]["function"]["name"]
 
 
 @pytest.mark.parametrize("format", [*SDK_FORMATS, "langchain", "ai-sdk", "parts"])
@@ -108,6 +137,8 @@ def test_a_history_comes_back_in_its_format(format: str) -> None:
 
 def test_for_plain_text_the_model_decides_the_format() -> None:
     assert list(fit([SYSTEM, HELLO], model="claude-opus-4-5").request) == ["system", "messages"]
+    row = {**HELLO, "tool_calls": None, "tool_call_id": None}
+    assert fit([SYSTEM, row], model="claude-opus-4-5").format == "anthropic"
     assert list(fit([SYSTEM, HELLO], model="anthropic/claude-opus-4.5").request) == ["messages"]
     assert fit([SYSTEM, HELLO], model=MODEL).messages == [SYSTEM, HELLO]
 

@@ -33,7 +33,7 @@ def chosen_format(seen: FormatsSeen, default: str) -> str:
         first, second = of_sdks[:2]
         raise InvalidInputError(
             f"messages[{seen[first]}] has the format {first!r}, and messages[{seen[second]}] has"
-            f" {second!r}. Name the SDK that gets the request, such as format={second!r}.",
+            f" {second!r}. Give the format of the SDK that gets the request, as format=...",
             field="format",
         )
     return next(iter(of_sdks or seen), default)

@@ -194,7 +194,6 @@ def count(
             model_profile,
             model=model,
             budget=UNLIMITED,
-            format="parts",
             instructions=instructions,
             tools=tools,
             model_family=model_family,

@@ -149,7 +149,7 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     tokenizer = arguments.tokenizer or model.tokenizer
     if tokenizer not in tokens.TOKENIZERS:
         raise InvalidInputError(str(tokens.UnknownTokenizer(tokenizer)), field="tokenizer")
-    budget, warnings = _budget(model, arguments)
+    budget, warnings = _budget(model, arguments, is_callers_profile=profile is not None)
     preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
     sizes = preamble.sizes.sent_in(format)
     check_room(sizes, budget)
@@ -194,11 +194,23 @@ def _model(arguments: Arguments, profile: ModelProfile | None) -> ModelProfile:
         profile = msgspec.convert(msgspec.to_builtins(profile), ModelProfile)
     except (msgspec.ValidationError, TypeError) as error:
         raise invalid_value(str(error), "model_profile") from None
-    name = profile.name or found.name or "unnamed"
-    return replace(profile, name=name, is_known=True, is_unidentified=False)
+    rules = profile.rules
+    if not (
+        rules.chat_template
+        or all((rules.system_prompt, rules.parallel_calls, rules.text_with_calls))
+    ):
+        raise InvalidInputError(
+            "The rules system_prompt, parallel_calls and text_with_calls describe a chat template;"
+            " set chat_template=True too.",
+            field="model_profile.rules",
+        )
+    name = model_profile(profile.name).name or found.name or "unnamed"
+    return replace(profile, name=name, is_known=True)
 
 
-def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, ...]]:
+def _budget(
+    model: ModelProfile, arguments: Arguments, *, is_callers_profile: bool
+) -> tuple[int, tuple[str, ...]]:
     """Return the token budget to use, and any warnings about the budget or the model."""
     budget, name = arguments.budget, arguments.model_family or arguments.model
     if budget is None and not model.budget_tokens:
@@ -213,7 +225,7 @@ def _budget(model: ModelProfile, arguments: Arguments) -> tuple[int, tuple[str, 
             f"The model {name!r} is not known, so the request is shaped to suit any chat template,"
             f" and its tokens are overestimated. {_HOW_TO_DESCRIBE}"
         )
-    elif budget is None and (model.is_open or not model.is_known):
+    elif budget is None and not is_callers_profile and (model.is_open or not model.is_known):
         warning = (
             f"The budget of {model.budget_tokens:,} tokens for {name!r} is a guess from its name."
             " Give a budget that is below the context length of your server."

@@ -98,6 +98,11 @@ def fitted_window(messages: Sequence[Any], settings: Settings, cache: Cache) -> 
     warnings = [*settings.warnings, *_budget_warnings(window, settings, elements)]
     # Avoid duplicates: `given.removed` already reports the truncated messages, in every format.
     written = [each for each in request.omitted if each["code"] != "truncated"]
+    warnings += [
+        f"tools[{each['part']}] has changed: {each['why']}."
+        for each in written
+        if each["code"] in ("renamed", "tool_dropped") and each.get("setting") == "tools"
+    ]
     changes = [*given.removed(end), *map(given.with_index, written)]
     return FittedWindow(
         request,
@@ -132,8 +137,8 @@ def _budget_warnings(
             f"The window has {used_tokens:,} tokens, which is above its budget of"
             f" {settings.budget:,}: {OVER_BUDGET[reason]} too large. Raise the budget."
         )
-    last = window.items[-1] if window.items else None
-    if type(last) is MessageItem and last.cuts and last.is_question():
+    last = next((item for item in reversed(window.items) if item.is_question()), None)
+    if type(last) is MessageItem and last.cuts:
         warnings.append(
             f"The question in messages[{messages[last.seq - 1].position}] does not fit the budget"
             f" of {settings.budget:,} tokens, so its middle is left out. Shorten it, or raise the"

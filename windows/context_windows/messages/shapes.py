@@ -78,8 +78,8 @@ def is_plain_json(value: Any, depth: int) -> bool:
 def objects(value: Any, field: str) -> Sequence[dict[str, Any]]:
     """Return `value` if it is a list of JSON objects. Otherwise raise a `FormatError` that names
     `field` or the invalid element."""
-    if isinstance(value, str) and value.lstrip().startswith("["):
-        raise FormatError(f"{field} is JSON text; parse it into a list first.", field)
+    if isinstance(value, str) and (not value or value.lstrip().startswith(("[", "null"))):
+        raise FormatError(f"{field} is JSON text; parse it into a list, or leave it out.", field)
     if not isinstance(value, list):
         raise FormatError(f"{field} must be a list.", field)
     for position, item in enumerate(value):

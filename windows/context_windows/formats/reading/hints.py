@@ -11,7 +11,8 @@ _OPENAI_FIELDS = frozenset(
 
 def is_plain_text(message: dict[str, Any]) -> bool:
     """Whether a message is only a role and text, and so is valid in the formats of several SDKs."""
-    if "type" in message or "parts" in message or not _OPENAI_FIELDS.isdisjoint(message):
+    # The row of a table has all its columns, so a field without a value means nothing.
+    if any(message.get(name) is not None for name in ("type", "parts", *_OPENAI_FIELDS)):
         return False
     content = message.get("content")
     if isinstance(content, list):

@@ -154,7 +154,7 @@ def request_id(call_ids: CallIds, given: str, before: int) -> str:
     digest = blake2b(f"{before}:{given}".encode(), digest_size=8).hexdigest()
     if call_ids == "nine_characters":
         return digest[:9]
-    return f"{tool_name(given[:20])}_{digest}"
+    return f"{_clean(given[:20])}_{digest}"
 
 
 # OpenAI limits ids to 40 characters in Chat Completions, and to 64 in the Responses API.
@@ -170,8 +170,11 @@ _FITS = {
 
 def tool_name(name: str) -> str:
     """Convert a tool's name to one that all providers accept: 1 to 64 letters, digits, `_` and
-    `-`."""
-    return _clean(name[:64])
+    `-`. A name that loses letters gets a hash, so that different tools keep different names."""
+    if len(name) <= 64 and name.isascii():
+        return _clean(name)
+    digest = blake2b(name.encode(errors="surrogatepass"), digest_size=4).hexdigest()
+    return f"{_clean(name[:55])}_{digest}"
 
 
 def qualified_name(namespace: object, name: str) -> str:
@@ -186,7 +189,7 @@ def qualified_name(namespace: object, name: str) -> str:
     if tool_name(joined) == joined:
         return joined
     digest = blake2b(joined.encode(), digest_size=4).hexdigest()
-    return f"{tool_name(joined[-55:])}_{digest}"
+    return f"{_clean(joined[-55:])}_{digest}"
 
 
 class Target(NamedTuple):
@@ -237,7 +240,9 @@ class Target(NamedTuple):
         return self._named(writer) if isinstance(writer, str) else None
 
     def _named(self, name: str) -> ModelProfile:
-        return self.model if name == self.alias else model_profile(name)
+        named = model_profile(name)
+        is_alias = bool(self.alias) and named.name == model_profile(self.alias or "").name
+        return self.model if is_alias else named
 
     def is_other_writer(self, message: Message) -> bool:
         """Whether the message's metadata names a different model than the request's as its
