@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
+from context_windows import HistoryTools
 from context_windows.formats.omissions import Omissions
 from context_windows.formats.writing.preamble import write_tools
 from contextstore import Context, Policy, Store, history_tools
-from support.clients.history_calls import LOG, MISTAKES, fill
+from support.clients.history_calls import LOG, MISTAKES, START, fill
 from support.nodes.processes import RunningNode
 
 
@@ -27,6 +28,39 @@ def test_the_definitions_are_those_that_a_window_would_have(format: str) -> None
     assert history_tools(format) == written.get("toolConfig", written)["tools"]
 
 
+@pytest.mark.parametrize(
+    "format", ["openai", "openai-responses", "anthropic", "gemini", "bedrock", "langchain"]
+)
+def test_the_library_has_the_same_definitions(format: str) -> None:
+    assert HistoryTools.definitions(format) == history_tools(format)
+
+
+@pytest.mark.parametrize(
+    ("name", "given"),
+    [
+        *[("read_message", {"seq": seq}) for seq in (2, 3)],
+        ("read_message", {"seq": "#3", "offset": 4_000, "find": "ÉVORA"}),
+        ("search_history", {"query": "zebra"}),
+        *[
+            (name, given)
+            for name, given, error in MISTAKES
+            if name not in ("remember", "forget") and not re.search("erased|only 31", error)
+        ],
+    ],
+)
+def test_the_library_gives_the_same_result(filled: Context, name: str, given: Any) -> None:
+    assert HistoryTools(START).call(name, given) == filled.run_history_tool(name, given)
+
+
+@pytest.mark.slow
+def test_the_library_lists_matches_in_the_same_way(filled: Context) -> None:
+    dated = [{**each, "inserted_at": "2026-01-02T03:04:05Z"} for each in START]
+    call = "search_history", {"query": "where"}
+    results = HistoryTools(dated).call(*call), filled.run_history_tool(*call)
+    ours, stores = (re.sub(r"\d{4}-\d\d-\d\d", "DATE", each.partition("?")[0]) for each in results)
+    assert ours == stores and ours.endswith("\n#1 user, DATE: Where is my parcel")
+
+
 @pytest.mark.slow
 def test_a_search_leads_to_the_passage_of_a_long_result(filled: Context) -> None:
     _, line = filled.run_history_tool("search_history", '{"query": "evora"}').split("\n")
@@ -36,7 +70,7 @@ def test_a_search_leads_to_the_passage_of_a_long_result(filled: Context) -> None
 
 
 def test_the_parts_of_a_message_make_up_the_whole(filled: Context) -> None:
-    parts, offset = [], None
+    parts, offset = list[str](), None
     while not parts or offset:
         given = {"seq": 3.0, "offset": offset}
         title, _, text = filled.run_history_tool("read_message", given).partition("\n")

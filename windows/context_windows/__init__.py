@@ -12,6 +12,7 @@ other modules are shared with the server of Context Store, and may change with a
 
 from context_windows.api.cache import CACHE, Cache
 from context_windows.api.functions import FitWarning, convert, count, fit
+from context_windows.api.history_tools import HISTORY_TOOL_NAMES, HistoryTools
 from context_windows.api.options import FitOptions, Policy, PolicyName, StrategyConfig
 from context_windows.api.request_types import (
     AnthropicRequest,
@@ -45,6 +46,7 @@ from context_windows.models.profiles import (
 
 __all__ = [
     "CACHE",
+    "HISTORY_TOOL_NAMES",
     "UNLIMITED",
     "AnthropicRequest",
     "BedrockRequest",
@@ -55,6 +57,7 @@ __all__ = [
     "FittedWindow",
     "Format",
     "GeminiRequest",
+    "HistoryTools",
     "ImageRate",
     "InvalidInputError",
     "InvalidPolicyError",

@@ -7,6 +7,13 @@ from contextstore import Context
 ROWS = "".join(f"row {number} 🚚 ok\n" for number in range(1000))
 LOG = f"{ROWS}Parcel (P-77) is in Évora.\n{ROWS}"
 PICTURE = {"type": "image", "source": {"type": "base64", "media_type": "image/png", "data": "AAAA"}}
+_CALL = {"type": "tool_use", "id": "c1", "name": "track", "input": {"id": "P-77"}}
+START: list[dict[str, Any]] = [
+    {"role": "user", "content": [{"type": "text", "text": "Where is my parcel?"}, PICTURE]},
+    {"role": "assistant", "content": [_CALL]},
+    {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "c1", "content": LOG}]},
+]
+"""The first three messages of the history."""
 
 MISTAKES: list[tuple[str, Any, str]] = [
     ("read_message", {"seq": 4}, "#4 was erased"),
@@ -31,13 +38,8 @@ MISTAKES: list[tuple[str, Any, str]] = [
 
 def fill(chat: Context) -> None:
     """Message 3 is a long result, 4 is erased, 5 is on a branch that was left, 7 is hidden."""
-    question = [{"type": "text", "text": "Where is my parcel?"}, PICTURE]
-    call = {"type": "tool_use", "id": "c1", "name": "track", "input": {"id": "P-77"}}
-    result = {"type": "tool_result", "tool_use_id": "c1", "content": LOG}
     chat.append(
-        {"role": "user", "content": question},
-        {"role": "assistant", "content": [call]},
-        {"role": "user", "content": [result]},
+        *START,
         {"role": "assistant", "content": "Your PIN is secret."},
         {"role": "user", "content": "Another secret."},
         format="anthropic",
