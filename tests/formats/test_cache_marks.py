@@ -62,6 +62,16 @@ def test_nova_gets_no_cache_point_beside_a_tool() -> None:
     assert marked(body(messages, "bedrock", CLAUDE, instructions="Be brief.")) == [0, 2, 3]
 
 
+def test_the_last_mark_of_a_ui_message_is_on_its_last_tool_part_and_counts_twice() -> None:
+    look = {"type": "tool-look", "state": "output-available", "input": {}, "output": "Sunny."}
+    calls = [{**look, "toolCallId": name} for name in "ab"]
+    answer = said("assistant", {"type": "step-start"}, {"type": "text", "text": "So."}, *calls)
+    messages = [text("user", "Rules. " * 600), text("assistant"), BLOCK, text("user"), answer]
+    request = body(messages, "ai-sdk", CLAUDE, instructions="Be brief.")
+    assert marked(request) == [0, 1, 5, 5]
+    assert [count_breakpoints(part) for part in request["messages"][-1]["parts"]] == [0, 0, 0, 2]
+
+
 def test_a_long_first_message_and_the_end_before_a_large_step_get_one() -> None:
     calls = said("assistant", *[call(f"c{n}")["parts"][0] for n in range(10)])
     step = [text("user"), calls, *[result(f"c{n}") for n in range(10)]]

@@ -101,7 +101,15 @@ def count_breakpoints(value: Any) -> int:
     if not isinstance(value, dict):
         return 0
     direct = sum(1 for name in _NAMES.intersection(value) if value[name] is not None)
-    return direct + sum(count_breakpoints(value[name]) for name in _HOLDERS.intersection(value))
+    count = direct + sum(count_breakpoints(value[name]) for name in _HOLDERS.intersection(value))
+    return 2 * count if count and _is_finished_tool_part(value) else count
+
+
+def _is_finished_tool_part(block: Part) -> bool:
+    """Whether a block is a part of a UI message that contains the app's tool call and its result.
+    The AI SDK copies its `callProviderMetadata` to both, so a breakpoint there counts twice."""
+    is_finished = block.get("state") in ("output-available", "output-error", "output-denied")
+    return is_finished and "toolCallId" in block and not block.get("providerExecuted")
 
 
 def without_breakpoints(value: Any) -> Any:
@@ -209,6 +217,8 @@ class _Placer:
         self._format = format
         self._provider = provider
         self._available = available
+        self.end_count = 2 if format == "ai-sdk" and provider == ANTHROPIC else 1
+        """The number of breakpoints that the end of a request may need."""
 
     def system_prompt_length(self) -> int:
         """The number of system messages at the start."""
@@ -232,19 +242,20 @@ class _Placer:
         added.
         """
         element = self.annotated[position]
-        new = _with_breakpoint(element, self._format, self._provider)
+        has_two = self._available - reserved >= 2
+        new = _with_breakpoint(element, self._format, self._provider, on_tool_parts=has_two)
         if new is not None and self._available > reserved and not count_breakpoints(element):
             self.annotated[position] = new
-            self._available -= 1
+            self._available -= count_breakpoints(new)
         return new is not None
 
     def add_at_start(self, prompt_length: int) -> None:
         """Add breakpoints after the system prompt and after a long first message."""
         if prompt_length:
-            self.add(prompt_length - 1, reserved=1)
+            self.add(prompt_length - 1, reserved=self.end_count)
         has_message = prompt_length < len(self._elements)
         if has_message and len(compact(self._elements[prompt_length])) >= OPENING_CHARS_MIN:
-            self.add(prompt_length, reserved=1)
+            self.add(prompt_length, reserved=self.end_count)
 
     def add_at_end(self, has_apps: bool) -> None:
         """Add a cache breakpoint to the last message, so that the next request can reuse this one.
@@ -289,7 +300,8 @@ def _add_before_recalled(
         if before.expects_block:
             raise CrossesBoundary  # The finalized breakpoint is no longer wanted.
         return False, False
-    position = next((at for at in reversed(range(block)) if placer.add(at, reserved=1)), None)
+    earlier = reversed(range(block))
+    position = next((at for at in earlier if placer.add(at, reserved=placer.end_count)), None)
     # If none of these elements can carry the breakpoint, it belongs to an earlier element.
     belongs_to_finalized = position is None and not is_first
     if belongs_to_finalized != before.expects_block:
@@ -329,9 +341,11 @@ def _has_recalled_block(element: Element, role: str) -> bool:
     return role == USER and any(type(text) is str and text.startswith(RECALLED) for text in texts)
 
 
-def _with_breakpoint(element: Element, format: str, provider: str) -> Element | None:
+def _with_breakpoint(
+    element: Element, format: str, provider: str, *, on_tool_parts: bool
+) -> Element | None:
     """Return a copy of the element with a cache breakpoint on the last block that can carry one, or
-    None if no block can."""
+    None if no block can. `on_tool_parts` allows the tool parts of UI messages."""
     role, blocks = _role(element), _blocks(element)
     if not blocks or (provider == OPENAI and role == ASSISTANT):
         return None  # OpenAI looks for cached prefixes only after input messages.
@@ -347,7 +361,8 @@ def _with_breakpoint(element: Element, format: str, provider: str) -> Element | 
             blocks = [{"type": "input_text", "text": holder[name]}]
     accepted_types = _BREAKPOINT_TYPES.get(format, ("text",))
     for position, block in reversed([*enumerate(map(object_or_empty, blocks))]):
-        if block.get("type") in accepted_types and block.get("text") != "":
+        is_accepted = block.get("type") in accepted_types and block.get("text") != ""
+        if is_accepted or (on_tool_parts and format == "ai-sdk" and _is_finished_tool_part(block)):
             block = _block_with_breakpoint(block, format, provider)
             new = {**holder, name: [*blocks[:position], block, *blocks[position + 1 :]]}
             return new if holder is element else {**element, "data": new}
@@ -357,7 +372,8 @@ def _with_breakpoint(element: Element, format: str, provider: str) -> Element | 
 def _block_with_breakpoint(block: Part, format: str, provider: str) -> Part:
     """A copy of a content block with the field that makes it a cache breakpoint."""
     if format == "ai-sdk":
-        return _with_option(block, "providerMetadata", provider)
+        name = "providerMetadata" if block["type"] == "text" else "callProviderMetadata"
+        return _with_option(block, name, provider)
     if format == "ai-sdk-model":
         return _with_option(block, "providerOptions", provider)
     return block | _FIELDS[provider]
