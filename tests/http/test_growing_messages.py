@@ -181,3 +181,50 @@ async def test_w7_an_answer_keeps_only_the_thinking_from_after_a_rewrite(tmp_pat
         assert (await go_on(done, asked))[1] == ["SigB"]
         history = (await api.get(MESSAGES)).json["messages"]
         assert (history[-1]["overtaken"], history[-1]["window_version"]) == (2, version)
+
+
+def steps(outputs: list[str], **more: Any) -> dict[str, Any]:
+    """A growing answer of `useChat` with one tool call in each step."""
+    call = {"type": "tool-look", "state": "output-available", "input": {}}
+    calls = [{**call, "toolCallId": f"c{at}", "output": each} for at, each in enumerate(outputs)]
+    parts = [part for each in calls for part in ({"type": "step-start"}, each)]
+    return {"id": "m9", "role": "assistant", "parts": parts, "open": True, **more}
+
+
+async def test_an_answer_that_fills_the_window_loses_its_oldest_steps_only_now_and_then(
+    tmp_path: Path,
+) -> None:
+    outputs = [f"Day {day}. " + "The sun shines over the town. " * 25 for day in range(24)]
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", PATH, {"model": "gpt-4o", "token_budget": 2_000})
+        await saved(api, question())
+        starts = []
+        for count in range(1, len(outputs) + 1):
+            await saved(api, steps(outputs[:count], open=count < len(outputs)))
+            window = (await api.get(f"{PATH}/context")).json
+            shown = [part["output"] for part in window["messages"][-1]["parts"][1::2]]
+            assert shown == outputs[count - len(shown) : count], "the newest steps, all whole"
+            assert window["used_tokens"] <= 2_000
+            starts.append(count - len(shown))
+        assert 2 < len(set(starts)) <= 4, starts
+
+        await saved(api, question(2))
+        past = (await api.get(f"{PATH}/context?at_version={window['version']}")).json
+        assert past["messages"] == window["messages"]
+
+
+async def test_a_huge_result_is_cut_once_and_the_answer_says_that_it_lacks_steps(
+    tmp_path: Path,
+) -> None:
+    outputs = ["It rains. " * 560, "It is warm. " * 2_000, "It snows."]
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", PATH, {"model": "gpt-4o", "token_budget": 2_000})
+        await saved(api, question())
+        await saved(api, steps(outputs[:2]))
+        before = (await api.get(f"{PATH}/context")).json
+        await saved(api, steps(outputs))
+        after = (await api.get(f"{PATH}/context?explain=true")).json
+        assert "omitted ...]" in before["messages"][-1]["parts"][-1]["output"]
+        assert after["messages"][-1]["parts"][:-2] == before["messages"][-1]["parts"]
+        assert after["rewritten_version"] == before["rewritten_version"]
+        assert after["explanation"][-1]["state"] == "partial"

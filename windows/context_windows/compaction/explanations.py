@@ -53,7 +53,7 @@ State = Literal[
 - `here`: the message is in the window, unchanged.
 - `shortened`: it is in the window, but the middle of a long part was removed.
 - `cleared`: it is in the window, but without a tool's output or without media.
-- `partial`: it is in the window, but some of its parts were removed.
+- `partial`: it is in the window, but some of its parts were removed. Others may be shortened.
 - `recalled`: it was removed, but a search has brought its text back into the window.
 - `summarized`: a summary replaces it.
 - `skipped`: an option such as `skip_parts` filtered it out.
@@ -320,10 +320,10 @@ def _edited_states(items: Sequence[MessageItem]) -> dict[int, State]:
             if item.cleared or item.stripped:
                 cleared.add(item.seq)
     states: dict[int, State] = dict.fromkeys(cleared, "cleared")
+    states.update({item.seq: "shortened" for item in items if item.cuts})
     for seq, item in changed.items():
         if _lacks_visible_part(item, shown[seq]):
             states[seq] = "partial"
-    states.update({item.seq: "shortened" for item in items if item.cuts})
     return states
 
 

@@ -28,7 +28,12 @@ from context_windows.compaction.list_builder import (
     without_lists,
 )
 from context_windows.compaction.pauses import Arrival
-from context_windows.compaction.shortening import Shortening, shorten, without_oldest_files
+from context_windows.compaction.shortening import (
+    Shortening,
+    find_steps,
+    shorten,
+    without_oldest_files,
+)
 from context_windows.compaction.user_requests import find_turns, typed_texts
 from context_windows.messages.compression import Compression
 from context_windows.window.blocks import (
@@ -386,13 +391,19 @@ def _compact_messages(window: Window, plan: Plan, reason: str) -> Outcome:
     if (cuts := _shorten_answers(window, plan, analysis)) is not None:
         window.replace_items(cuts.applied(before))
         analysis = plan.analyse(window)
-    cuts = _shorten_floor(window, plan, analysis)
+    unshortened = window.items
+    has_lost_steps = _shorten_steps(window, plan, analysis)
+    if window.items is not unshortened:
+        analysis = plan.analyse(window)
+    cuts = None
+    if not has_lost_steps or _floor_tokens(analysis) > plan.room(window):
+        cuts = _shorten_floor(window, plan, analysis)
     if cuts is not None:
         window.replace_items(cuts.applied(window.items))
         analysis = plan.analyse(window)
     skipped: tuple[Range, ...] = ()
     evicted: tuple[Range, ...] = ()
-    if cuts is None or is_due(window, plan):
+    if has_lost_steps or window.items is unshortened or is_due(window, plan):
         skipped, evicted = _shrink(window, plan, analysis, reason)
     changed = window.items != before
     missed = _unsummarized(before, window.items, skipped) if plan.strategy.compactor else ()
@@ -460,6 +471,38 @@ def _shorten_answers(window: Window, plan: Plan, analysis: Analysis) -> Shorteni
     )
     cuts = shorten(items, positions, max(tokens_max, plan.target(window) - others), whole_calls)
     return cuts if cuts.depths else None
+
+
+def _shorten_steps(window: Window, plan: Plan, analysis: Analysis) -> bool:
+    """Shrink a newest message that contains several agent steps, if the window is over budget.
+    Returns whether steps were dropped; the messages before them should then be evicted too.
+
+    The steps are treated like separate messages. The last step is truncated only if it exceeds the
+    target by itself. If the window is still too large, the oldest steps are dropped whole.
+    """
+    unit = analysis.unit_of[len(window.items) - 1] if window.items else None
+    if window.tokens <= plan.budget or unit is None or unit.in_prefix or not unit.floor:
+        return False
+    steps = find_steps(window.items, unit.positions, analysis.whole_calls)
+    if steps is None:
+        return False
+    target = plan.target(window)
+    others = _floor_tokens(analysis) - window.items[steps.position].tokens
+    allowed = max(target - others, target // 2)
+    if (cuts := steps.cut_last(window.items, allowed, analysis.whole_calls)).depths:
+        window.replace_items(cuts.applied(window.items))
+        if not is_due(window, plan):
+            return False
+    with_reserve = steps.other_tokens(window.items) + target // RESERVE_DIVISOR
+    tokens_max = min(max(allowed, with_reserve), plan.room(window) - others)
+    if (cuts := steps.drop_oldest(window.items, tokens_max)).depths:
+        window.replace_items(cuts.applied(window.items))
+    return bool(cuts.depths)
+
+
+def _floor_tokens(analysis: Analysis) -> int:
+    """Return the tokens of the messages that are never evicted, except system and pinned ones."""
+    return _tokens_of(unit for unit in analysis.units if unit.floor and not unit.in_prefix)
 
 
 def _shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening | None:
@@ -582,7 +625,7 @@ def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:
         size = plan.shrunk(size)
     room, target = plan.room(window), plan.target(window)
     tokens_max = room if plan.strategy.manual else share(room, plan.trigger_ratio)
-    floor = sum([unit.tokens for unit in analysis.units if unit.floor and not unit.in_prefix])
+    floor = _floor_tokens(analysis)
     is_auto = plan.strategy.is_auto
     wanted = _even_goal(window, plan) if is_auto and reason == "trigger" else target
     tokens = max(wanted, min(tokens_max, floor + target // RESERVE_DIVISOR))

@@ -14,8 +14,10 @@ from typing import NamedTuple
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX
 from context_windows.messages.media import GENERATED_IMAGE
 from context_windows.messages.parts import (
+    CALL,
     CALL_AND_RESULT,
     REASONING,
+    RESULT,
     STEP_START,
     TEXT,
     UNSEEN,
@@ -86,6 +88,94 @@ def shorten(
     return Shortening(chosen, tokens)
 
 
+class Steps(NamedTuple):
+    """The agent steps of one message, which the AI SDK separates by `step-start` parts."""
+
+    position: int
+    """The position of the message in the window."""
+    earlier: Sequence[Sequence[int]]
+    """The positions of the parts of each step that may be dropped, oldest first. The last step is
+    never among them."""
+
+    def other_tokens(self, items: Sequence[Item]) -> int:
+        """Return the tokens that the message has without its `earlier` steps."""
+        item = as_message(items[self.position])
+        return item.tokens - sum([item.part_tokens(part) for step in self.earlier for part in step])
+
+    def cut_last(
+        self, items: Sequence[Item], tokens_max: int, whole_calls: Container[str]
+    ) -> Shortening:
+        """Choose truncations that shrink the parts outside the `earlier` steps to `tokens_max`."""
+        item, chosen = as_message(items[self.position]), dict[int, dict[int, int]]()
+        spared = {part for step in self.earlier for part in step}
+        gains = {
+            (self.position, part): _gain(item, part)
+            for part, info in item.active_parts()
+            if part not in spared and info.call_id not in whole_calls
+        }
+        excess_tokens = self.other_tokens(items) - tokens_max
+        saved = _cut_largest_first({self.position: item}, gains, excess_tokens, chosen)
+        return Shortening(chosen, item.tokens - saved)
+
+    def drop_oldest(self, items: Sequence[Item], tokens_max: int) -> Shortening:
+        """Choose the oldest steps to drop, so that the message has at most `tokens_max`."""
+        item = as_message(items[self.position])
+        tokens, dropped = item.tokens, dict[int, int]()
+        for step in self.earlier:
+            if tokens <= tokens_max:
+                break
+            tokens -= sum(map(item.part_tokens, step))
+            dropped |= dict.fromkeys(step, LEFT_OUT)
+        return Shortening({self.position: dropped} if dropped else {}, tokens)
+
+
+def find_steps(
+    items: Sequence[Item], positions: Sequence[int], whole_calls: Container[str]
+) -> Steps | None:
+    """Return the steps of the last item at `positions`, or None if it has no step to drop. A step
+    with a tool call whose id is in `whole_calls` is never dropped."""
+    item = items[positions[-1]]
+    if type(item) is not MessageItem or not item.has_links():
+        return None
+    if not any(info.type == STEP_START for info in item.parts):
+        return None  # Its calls may be parallel, so the model may not have read their results.
+    ids = Counter(info.call_id for at in positions for _, info in items[at].active_parts())
+    earlier = [
+        step
+        for step in _steps_before_last(item, ids)
+        if step and not any(item.parts[part].call_id in whole_calls for part in step)
+    ]
+    return Steps(positions[-1], earlier) if earlier else None
+
+
+def with_earlier_edits(
+    item: MessageItem, former: MessageItem, former_parts: Sequence[PartInfo]
+) -> MessageItem:
+    """Return the next revision of a growing message with agent steps, with the edits that
+    compactions made to its `former` revision. `former_parts` are that revision's stored parts.
+
+    Otherwise each new step would bring the dropped steps back and cause another compaction, which
+    invalidates the provider's prompt cache. A part that has changed is complete again.
+    """
+    kinds = {info.kind for info in former_parts}
+    if CALL_AND_RESULT not in kinds or not kinds.isdisjoint((CALL, RESULT)):
+        return item
+    unchanged = {
+        part
+        for part, (old, new) in enumerate(zip(former_parts, item.parts, strict=False))
+        if _identity(old) == _identity(new)
+    }
+    if not unchanged.issuperset(former.skipped):
+        return item  # Only whole steps may be missing.
+    cuts = [(part, depth) for part, depth in former.cuts if part in unchanged]
+    new_item = edited(item, skipped=former.skipped, cuts=cuts)
+    return item if new_item.is_blank() else new_item
+
+
+def _identity(info: PartInfo) -> tuple[object, ...]:
+    return info.type, info.call_id, info.ended, info.tokens
+
+
 def _cut_largest_first(
     items: Mapping[int, MessageItem],
     gains: Mapping[tuple[int, int], int],
@@ -134,18 +224,24 @@ def _earlier_steps(items: Mapping[int, Item]) -> Iterator[tuple[int, list[int]]]
     """
     ids = Counter(info.call_id for item in items.values() for _, info in item.active_parts())
     for position, item in items.items():
-        parts = list(item.active_parts())
-        calls = {at: info for at, info in parts if info.kind == CALL_AND_RESULT}
-        if sum([info.tokens - info.output_tokens for info in calls.values()]) <= WHOLE_TOKENS_MAX:
-            continue  # The calls are small, so truncating their outputs is enough.
-        starts = _step_starts(parts, calls)
-        step: list[int] = []
-        for part, info in parts:
-            if part in starts:
-                yield position, step
-                step = []
-            if _is_self_contained(info, ids):
-                step.append(part)
+        calls = [info for _, info in item.active_parts() if info.kind == CALL_AND_RESULT]
+        # If the calls are small, truncating their outputs is enough.
+        if sum([info.tokens - info.output_tokens for info in calls]) > WHOLE_TOKENS_MAX:
+            yield from ((position, step) for step in _steps_before_last(item, ids))
+
+
+def _steps_before_last(item: Item, id_counts: Counter[str]) -> Iterator[list[int]]:
+    """Yield the positions of the removable parts of each step except the last. `id_counts` is the
+    number of parts with each call id."""
+    parts = list(item.active_parts())
+    starts = _step_starts(parts, [at for at, info in parts if info.kind == CALL_AND_RESULT])
+    step: list[int] = []
+    for part, info in parts:
+        if part in starts:
+            yield step
+            step = []
+        if _is_self_contained(info, id_counts):
+            step.append(part)
 
 
 def _step_starts(parts: Sequence[tuple[int, PartInfo]], calls: Iterable[int]) -> set[int]:

@@ -60,6 +60,7 @@ from context_node.state.window.stored_items import info_decoder, info_encoder
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import compact
+from context_windows.compaction.shortening import with_earlier_edits
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
@@ -276,6 +277,7 @@ def _former(context: Context, row: IdRow) -> tuple["Former", Window]:
         is_in_window=is_at_end or is_blank or bool(own),
         is_rewritten=is_rewritten if is_at_end else is_blank or bool(own) or is_listed,
         items=window.count - rest.count,
+        shortened=own[0] if len(own) == 1 and (own[0].skipped or own[0].cuts) else None,
     )
     return former, rest
 
@@ -322,6 +324,8 @@ class Former(NamedTuple):
     """Whether replacing it changes the window before its end."""
     items: int
     """By how many items the window shrank when the message was taken out."""
+    shortened: MessageItem | None
+    """The message as the window had it, if parts of it were truncated or dropped there."""
 
 
 class Resent(NamedTuple):
@@ -419,6 +423,8 @@ def _add_messages(
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
         item = _record_message(state, context, message, replaced, precedes)
+        if replaced is not None and replaced.shortened is not None:
+            item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
             if replaced.is_rewritten:
