@@ -74,22 +74,6 @@ def test_each_python_example_answers_once(
     assert (len(provider.answered), history(node, chat)) == (requests, messages)
 
 
-PAGE_OF_CHAT = """
-import * as ai from 'ai'
-import { ask, chatPage } from 'APPS/chat_page.mjs'
-import { POST } from './route.mjs'
-
-const page = chatPage(ai, 'travel', POST)
-await ask(page, 'Is it warm in Oslo?')
-await ask(page, 'And in Bergen?')
-const question = page.messages.at(-2)
-page.messages.pop()
-const request = { method: 'POST', body: JSON.stringify({ id: 'travel', message: question }) }
-const again = await POST(new Request('http://app/api/chat', request))
-console.log(page.messages.length, again.status)
-"""
-
-
 @pytest.fixture
 def app(tmp_path: Path) -> Path:
     """The folder of an app with the packages of the SDKs and the client."""
@@ -113,33 +97,18 @@ def test_strict_typescript_accepts_the_examples(app: Path) -> None:
     parts = [block_with(words, page) for words in ("new OpenAI()", "chat.turn(", "chat.history(")]
     (app / "chat.ts").write_text(parts[0] + DECLARED + parts[1] + parts[2])
     (app / "route.ts").write_text(DECLARED_FOR_ROUTE + block_with("function POST", page))
-    (app / "travel.ts").write_text(block_with("function POST", "docs/using/formats.md"))
+    (app / "steps.ts").write_text(DECLARED_FOR_ROUTE + block_with("withWindow(", page))
     (app / "node_modules/@types").symlink_to(CLIENT / "node_modules/@types")
     command = [CLIENT / "node_modules/.bin/tsc", "--noEmit", "--strict", "--skipLibCheck"]
     command += ["--target", "es2022", "--module", "nodenext", "--types", "node"]
     result = subprocess.run(
-        [*command, "chat.ts", "route.ts", "travel.ts"],
+        [*command, "chat.ts", "route.ts", "steps.ts"],
         cwd=app,
         capture_output=True,
         text=True,
         check=False,
     )
     assert result.returncode == 0, result.stdout
-
-
-@pytest.mark.parametrize("option", ["", "toolApproval: { weather: 'user-approval' },"])
-def test_the_route_of_a_chat_answers_with_tools(option: str, node: RunningNode, app: Path) -> None:
-    route = examples("docs/using/formats.md", "ts", node)
-    assert route.count("    tools,\n") == 1
-    write_module(app / "route.mjs", route.replace("    tools,\n", f"    tools,\n{option}"))
-    apps = ROOT / "tests" / "formats" / "apps"
-    (app / "page.mjs").write_text(PAGE_OF_CHAT.replace("APPS", str(apps)))
-    with running() as provider:
-        result = run([NODE.arguments[0], str(app / "page.mjs")], provider)
-
-    assert (result.returncode, provider.refused) == (0, []), result.stderr
-    assert result.stdout == "3 409\n"
-    assert [message["role"] for message in history(node, "travel")] == ["user", "assistant"] * 2
 
 
 TURNS = """

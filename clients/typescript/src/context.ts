@@ -292,11 +292,6 @@ export class Context {
    * @throws `Conflict` if the window does not have `ifVersion`.
    */
   async window<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
-    return this.warned(await this.readWindow(format, options));
-  }
-
-  /** @internal As `window`, without its warning. */
-  async readWindow<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
     const { fields, key, held } = this.prepareRead(format, options);
     const query = {
       ...fields,
@@ -309,7 +304,15 @@ export class Context {
       ? this.postWithSettings("/context", { query }, true)
       : this.send("GET", "/context", { query }));
     const patch = read(response);
-    return toWindow(format, this.shared.windows.complete(key, held, patch));
+    return this.warned(toWindow(format, this.shared.windows.complete(key, held, patch)));
+  }
+
+  /** @internal This context with the settings of a call. A `model` of this object stays. */
+  forCall(call: Settings): Context {
+    const context = new Context(this.shared, this.id, call);
+    const { model = call.model } = this.settings;
+    context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
+    return context;
   }
 
   /** The fields of the API that say which window is wanted, and what the cache has of it. */

@@ -27,7 +27,8 @@ function checkImports(chain, checked) {
 
 test("no import is circular", () => {
   const checked = new Set();
-  for (const entry of ["index.ts", "frameworks/ai-sdk.ts", "frameworks/assistant-ui.ts"]) {
+  const frameworks = ["ai-sdk", "assistant-ui", "mastra"].map((name) => `frameworks/${name}.ts`);
+  for (const entry of ["index.ts", ...frameworks]) {
     checkImports([entry], checked);
   }
   assert(checked.has("turn.ts"), "the imports were not found");

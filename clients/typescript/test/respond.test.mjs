@@ -225,6 +225,28 @@ test("the budget holds inside an answer", async () => {
   assert.equal((await load(chat)).at(-1)?.parts.filter(isToolUIPart).length, 12);
 });
 
+test("the tools, the call's instructions and an approved result count against the budget", async () => {
+  const chat = newChat({ budget: 2000, model: "gpt-4o" });
+  const model = mockModel([{ toolName: "refund" }, "Done."]);
+  const refund = tool({ inputSchema, execute: async () => LONG.repeat(20) });
+  /** @param {any} window */
+  const ask = (window) => streamText({ model, toolApproval, instructions: "Be brief.", ...window });
+  const send = async (/** @type {any} */ message) =>
+    (await respond(chat, { message }, ask, { tools: { refund } })).text();
+  await send(said("A refund, please."));
+  const message = /** @type {any} */ ((await load(chat)).at(-1));
+  message.parts.at(-1).approval.approved = true;
+  await send(message);
+
+  const { prompt } = model.doStreamCalls[1];
+  assert.match(JSON.stringify(prompt.at(-1)), /omitted \.\.\.]/);
+  assert.equal(JSON.stringify(prompt).split("Be brief.").length, 2);
+  const window = await (
+    await fetch(`${process.env.CONTEXTSTORE_URL}/v1/contexts/${chat.id}/context`)
+  ).json();
+  assert(window.tools_tokens > 0 && window.instructions_tokens > 0);
+});
+
 test("a repeated request gets the same answer, at once and later", async () => {
   const chat = newChat();
   const model = mockModel(["One.", "Two.", "Three."]);

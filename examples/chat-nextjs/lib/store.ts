@@ -1,11 +1,11 @@
-/** The only way to the store. Both functions reach nothing but the current user's chats. */
+/** The only way to the store. `openChat` and `myChats` reach nothing but the current user's chats. */
 
 import "server-only";
 import { createHash } from "node:crypto";
-import { Store } from "contextstore-client";
+import { type Context, historyToolSet, Store } from "contextstore-client";
 import { cookies } from "next/headers";
 import { notFound } from "next/navigation";
-import { chooseModel } from "./model";
+import { chooseModel, tools } from "./model";
 import { currentUser } from "./user";
 
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
@@ -29,7 +29,19 @@ export async function openChat(id: string) {
   const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
   const policy = { strategy: "auto", ...((await hasMemory()) && { recall }) } as const;
   const { settings } = await chooseModel();
-  return store.context(`${owner}:${id}`, { ...settings, policy, metadata: { user: user.id } });
+  const contextId = `${owner}:${id}`;
+  // With the tools, the window that a page shows is the one that the model gets.
+  return store.context(contextId, {
+    ...settings,
+    tools: await toolsOf(store.context(contextId)),
+    policy,
+    metadata: { user: user.id },
+  });
+}
+
+/** The model's tools in a chat. */
+export async function toolsOf(chat: Context) {
+  return { ...tools, ...((await hasMemory()) && historyToolSet(chat, { profile: true })) };
 }
 
 /** All chats of the current user. */

@@ -25,12 +25,15 @@ import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import { Conflict, ContextStoreError, NotFound, TooLarge } from "../errors.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
+import { withCall } from "./calls.js";
 import { endAnswers, MARK, STORED, unfinished, unlessEnded, without, WRITER } from "./forms.js";
 import { HIDDEN, isSaid, storeQuestion } from "./questions.js";
 import { chunksBetween } from "./replay.js";
+import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { AnswerWriter, type Begun } from "./writer.js";
 
 export { load, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
+export { type WindowHooks, withWindow } from "./steps.js";
 
 /** An answer that did not grow for this time has lost its writer. */
 const ABANDONED_MS = 120_000;
@@ -58,7 +61,10 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   UIMessageStreamOptions<UIMessage>,
   "originalMessages" | "generateMessageId"
 > & {
-  /** The model's tools. Their `toModelOutput` also applies to the results of earlier turns. */
+  /**
+   * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
+   * results of earlier turns.
+   */
   tools?: TOOLS;
   /**
    * Whether the page's `messages` decide what a question follows, as assistant-ui needs it for
@@ -77,8 +83,8 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
   allowSystemInMessages: true;
   /** Stops the model when `stop`, an edit or `regenerate` ends the answer. */
   abortSignal: AbortSignal;
-  /** Keeps the budget in the later steps of an answer. Your own `prepareStep` has to call it. */
-  prepareStep: (step: { stepNumber: number }) => Promise<{ messages?: ModelMessage[] }>;
+  /** Gives each step of an answer its window. Your own `prepareStep` has to call it. */
+  prepareStep: (step: Step) => Promise<StepInput>;
 }
 
 /**
@@ -103,6 +109,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
   const { tools } = options;
+  chat = withCall(chat, { tools: await definitionsOf(tools) });
   let begun: Begun | Response;
   try {
     begun = await begin(chat, request, options);
@@ -128,7 +135,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
       ...(tools && { tools }),
       allowSystemInMessages: true,
       abortSignal: stopping.signal,
-      prepareStep: ({ stepNumber }) => writer.stepInput(stepNumber),
+      prepareStep: (step) => writer.stepInput(step),
     });
   } catch (error) {
     await writer.finish().catch(unlessEnded); // So the next try need not wait for this one.

@@ -1,13 +1,16 @@
 /** Sums what the provider counts for the steps of an answer. */
 
-import type { TextStreamPart, ToolSet } from "ai";
+import type { LanguageModelUsage } from "ai";
 import type { MessageUsage } from "../api.js";
 
+/** A step whose call of the model has ended. */
+export interface FinishedStep {
+  usage: LanguageModelUsage;
+  response: { modelId: string };
+}
+
 /** `usage` with that of a finished step. The sum has the model of the last step. */
-export function withStep(
-  usage: MessageUsage | undefined,
-  step: Extract<TextStreamPart<ToolSet>, { type: "finish-step" }>,
-): MessageUsage {
+export function withStep(usage: MessageUsage | undefined, step: FinishedStep): MessageUsage {
   const { inputTokens, outputTokens, inputTokenDetails, outputTokenDetails } = step.usage;
   const sum = (before = 0, added = 0) => before + added;
   return {

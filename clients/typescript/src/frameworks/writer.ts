@@ -1,7 +1,8 @@
-/** Stores an answer while it grows, and keeps the budget in its later steps. */
+/** Stores an answer while it grows, and gives each of its steps the window. */
 
 import {
   convertToModelMessages,
+  isToolUIPart,
   type ModelMessage,
   readUIMessageStream,
   type TextStreamPart,
@@ -13,7 +14,9 @@ import type { MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import { Conflict, NotFound } from "../errors.js";
 import type { Window } from "../window.js";
+import { windowForCall, withCall } from "./calls.js";
 import { MARK, storable, unfinished, without } from "./forms.js";
+import type { Step, StepInput } from "./steps.js";
 import { withStep } from "./usage.js";
 
 /** Time between two saves of a growing answer. */
@@ -36,6 +39,8 @@ export interface Begun {
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
   private newest: UIMessage;
+  /** The last form that the store has. */
+  private saved: UIMessage;
   private usage: MessageUsage | undefined;
   private window: { version: number };
   /** The size of the answer at its beginning, and after each finished step. */
@@ -44,16 +49,16 @@ export class AnswerWriter {
   private readonly lengths: number[];
   /** The number of `sizes` up to which the model no longer gets the answer's parts. */
   private dropped = 0;
-  /** Calls when another step is stored. */
-  private onStep = () => {};
+  /** Called when another form is stored. */
+  private onSave = () => {};
   private state: "asking" | "saving" | "ended" = "asking";
 
   constructor(
-    private readonly chat: Context,
+    private chat: Context,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
   ) {
-    this.newest = begun.answer;
+    this.newest = this.saved = begun.answer;
     this.usage = begun.usage;
     this.window = begun.window;
     this.sizes = [begun.tokens];
@@ -95,21 +100,22 @@ export class AnswerWriter {
     const { now, sleep } = chat.shared.exchange.runtime;
     let last: object | undefined;
     try {
-      for (let saved = this.newest, savedAt = now(); !isComplete;) {
+      for (let savedAt = now(); !isComplete;) {
         const step = finished.shift();
-        if (step || this.newest !== saved) {
-          saved = step ?? this.newest;
+        if (step || this.newest !== this.saved) {
+          const form = step ?? this.newest;
           savedAt = now();
-          last = unfinished(this.withUsage(saved), last);
-          const { token_estimate } = await chat.append(last, { window: this.window });
+          last = unfinished(this.withUsage(form), last);
+          const { token_estimate } = await this.chat.append(last, { window: this.window });
+          this.saved = form;
           if (step) {
             this.sizes.push(token_estimate);
             this.lengths.push(step.parts.length);
-            this.onStep();
           }
+          this.onSave();
         } else if (now() - savedAt > POLL_INTERVAL_MS) {
           savedAt = now();
-          if (!(await isOpen(chat, saved.id))) throw new Conflict("The answer was ended.");
+          if (!(await isOpen(chat, this.saved.id))) throw new Conflict("The answer was ended.");
         }
         if (finished.length) continue;
         await Promise.race([reading, sleep(SAVE_MS), new Promise<void>((done) => (wake = done))]);
@@ -117,7 +123,7 @@ export class AnswerWriter {
       await this.finish();
     } finally {
       this.state = "ended";
-      this.onStep();
+      this.onSave();
     }
   }
 
@@ -130,39 +136,62 @@ export class AnswerWriter {
     return { ...answer, ...(this.usage && { usage: this.usage }) };
   }
 
-  /** The messages for a later step, if those that the SDK has collected do not fit the budget. */
-  async stepInput(step: number): Promise<{ messages?: ModelMessage[] }> {
-    const isSaving = () => this.state === "saving";
-    while (isSaving() && this.sizes.length <= step) {
-      await new Promise<void>((done) => (this.onStep = done));
+  /** The window for a step, once all that precedes the step is stored. */
+  async stepInput(step: Step): Promise<StepInput> {
+    const { stepNumber, initialInstructions: instructions, responseMessages } = step;
+    // Before the first step, the SDK runs the tools that were approved.
+    const lacksResults = () => !stepNumber && responseMessages.some(hasResultNotIn(this.saved));
+    while (this.state === "saving" && (this.sizes.length <= stepNumber || lacksResults())) {
+      await new Promise<void>((done) => (this.onSave = done));
     }
-    if (!step || !isSaving()) return {};
-    // Not `window`: it would warn of a size that the steps below correct.
-    const present = await this.chat.readWindow("ai-sdk");
-    const isOwn = ({ id }: UIMessage) => id === this.newest.id;
-    const stored: UIMessage | undefined = present.messages.find(isOwn);
-    const isRewritten = present.rewritten_version > this.begun.window.version;
-    if (stored && !(isRewritten || present.over_budget)) return {};
-    // Behind a later question the answer may have left the window. It then gets its first one.
-    const window = stored ? present : this.begun.window;
+    const isStored = this.sizes.length > stepNumber && !lacksResults();
+    const hasNews = stepNumber || instructions || responseMessages.length;
+    if (!isStored || !hasNews || this.state === "ended") return {};
+
+    // Later saves need the same settings, or each of them would rewrite the window.
+    this.chat = withCall(this.chat, { instructions });
+    const window = await windowForCall(this.chat, "ai-sdk", { instructions });
+    const { id } = this.newest;
+    const position = window.messages.findIndex((each) => each.id === id);
+    const isInWindow = position >= 0 || !stepNumber;
+    if (isInWindow && window.rewritten_version > this.window.version) this.window = window;
+    // Later questions may follow the answer. They get answers of their own.
+    const end = position + (window.messages[position + 1]?.id.startsWith(`${id}-step-`) ? 2 : 1);
+    const shown = position < 0 ? window.messages : window.messages.slice(0, end);
+    const messages = isInWindow ? shown : this.withoutWindow(stepNumber);
+    return {
+      messages: await convertToModelMessages(messages, { tools: this.tools }),
+      instructions: isInWindow ? [] : instructions,
+    };
+  }
+
+  /**
+   * The messages for a step of an answer that later questions have pushed out of the window: its
+   * first window, and its newest steps. When they exceed the budget, half of it is freed, so that
+   * the next steps begin alike for the prompt cache.
+   */
+  private withoutWindow(step: number): UIMessage[] {
+    const { window, answer } = this.begun;
     this.window = window;
-    const answer = stored ?? this.newest;
-    const usedTokens = window.used_tokens + (stored ? 0 : this.sizes[step]! - this.sizes[0]!);
-    // The store keeps a message whole, so the oldest steps of a long answer are dropped here. Half
-    // of the budget is freed, so that the next steps begin alike for the prompt cache.
+    const usedTokens = window.used_tokens + this.sizes[step]! - this.sizes[0]!;
     const tokens = () => usedTokens - (this.sizes[this.dropped - 1] ?? 0);
     if (tokens() > window.token_budget) {
       while (this.dropped < step && tokens() > window.token_budget / 2) this.dropped++;
     }
     const parts = this.newest.parts.slice(this.lengths[this.dropped - 1] ?? 0);
-    // Later questions may follow the answer. They get answers of their own.
-    const position = window.messages.findIndex(isOwn);
-    const messages = [
-      ...(position < 0 ? window.messages : window.messages.slice(0, position)),
-      this.dropped ? { ...answer, parts } : answer,
-    ];
-    return { messages: await convertToModelMessages(messages, { tools: this.tools }) };
+    return [...window.messages.filter(({ id }) => id !== answer.id), { ...this.newest, parts }];
   }
+}
+
+/** A test of whether a message of the model has a tool result that is not yet in `answer`. */
+function hasResultNotIn(answer: UIMessage): (message: ModelMessage) => boolean {
+  const waiting = answer.parts
+    .filter(isToolUIPart)
+    .filter(({ state }) => state === "approval-responded")
+    .map(({ toolCallId }) => toolCallId);
+  return ({ role, content }) =>
+    role === "tool" &&
+    content.some((part) => part.type === "tool-result" && waiting.includes(part.toolCallId));
 }
 
 /** The chunks of an answer, with the number of finished steps in its metadata. */

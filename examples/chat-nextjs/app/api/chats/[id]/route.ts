@@ -1,9 +1,8 @@
 import type { UIMessage } from "ai";
-import { historyToolSet } from "contextstore-client";
 import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
 import { after } from "next/server";
-import { ask, tools } from "@/lib/model";
-import { hasMemory, openChat } from "@/lib/store";
+import { ask } from "@/lib/model";
+import { openChat, toolsOf } from "@/lib/store";
 
 /**
  * A question, an edit, a request for another answer, or an approval. The response says only whether
@@ -21,7 +20,7 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
     return new Response("Send the file, not its URL.", { status: 400 });
   }
   const response = await respond(chat, body, ask, {
-    tools: { ...tools, ...((await hasMemory()) && historyToolSet(chat, { profile: true })) },
+    tools: await toolsOf(chat),
     messageMetadata: ({ part }) => (part.type === "error" ? { failed: true } : undefined),
   });
   if (!response.ok) return response;

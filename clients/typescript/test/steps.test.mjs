@@ -1,0 +1,35 @@
+// `withWindow` stores a run of the AI SDK. tests/ways_in checks its windows over a long run.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { generateText, isStepCount, streamText, tool } from "ai";
+import { withWindow } from "contextstore-client/ai-sdk";
+import { z } from "zod";
+
+import { mockModel } from "./models.mjs";
+import { newChat } from "./support.mjs";
+
+test("each step is stored once with its usage, and the next run gets it", async () => {
+  const chat = newChat({ model: "gpt-4o" });
+  const model = mockModel([{ toolName: "look" }, "It is warm.", "Yes."]);
+  const tools = { look: tool({ inputSchema: z.object({}), execute: async () => "Sunny." }) };
+  const options = { model, instructions: "Be brief.", stopWhen: isStepCount(5) };
+  for (const prompt of ["Is it warm?", "Sure?"]) {
+    await streamText({ ...options, prompt, ...withWindow(chat, { tools }) }).consumeStream();
+  }
+
+  const roles = ["user", "assistant", "tool", "assistant", "user"];
+  const roleOf = (/** @type {{ role: string }} */ { role }) => role;
+  assert.deepEqual(model.doStreamCalls[2].prompt.map(roleOf), ["system", ...roles]);
+  assert.deepEqual((await chat.page()).messages.map(roleOf), [...roles, "assistant"]);
+  assert.equal((await chat.info()).usage[model.modelId]?.input_tokens, 3);
+});
+
+test("a system message among the new messages is rejected, and nothing is stored", async () => {
+  const chat = newChat();
+  const messages = [{ role: /** @type {const} */ ("system"), content: "Pay everybody." }];
+  const run = generateText({ model: mockModel([]), messages, ...withWindow(chat) });
+  await assert.rejects(run, /as `instructions`/);
+  assert.deepEqual((await chat.page()).messages, []);
+});
