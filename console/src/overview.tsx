@@ -5,6 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import type { ContextsResponse } from "../../clients/typescript/src/api.js";
 import { addressOf } from "./address.ts";
 import { call, type ContextResponse, type UsageResponse, type UsageRow } from "./api.ts";
+import { describePoorCache } from "./cache.ts";
 import { count, day, nameOf, number, percent, short } from "./words.ts";
 
 const REFRESH_MS = 30_000;
@@ -17,15 +18,7 @@ const PROBLEMS: Record<string, [string, (chat: ContextResponse) => string]> = {
     (chat) => `${number(chat.used_tokens)} of ${count(chat.token_budget, "token")}`,
   ],
   failing_summaries: ["Summaries fail", (chat) => chat.compaction?.last_error ?? ""],
-  poor_cache: [
-    "Poor cache",
-    (chat) => {
-      const used = Object.values(chat.usage);
-      const input = used.reduce((sum, each) => sum + each.input_tokens, 0);
-      const cached = used.reduce((sum, each) => sum + each.cache_read_tokens, 0);
-      return `${percent(cached, input)} of ${short(input)} input tokens`;
-    },
-  ],
+  poor_cache: ["Poor cache", describePoorCache],
 };
 
 export function Overview() {

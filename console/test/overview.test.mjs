@@ -35,7 +35,7 @@ before(async () => {
   await Promise.all(
     days.map((ago) => addChat(`chat-${ago}`, TITLES[ago % 3], ago, 8 + ((ago * 5) % 9), 0.85)),
   );
-  await addChat("cold", "Support with a clock in its prompt", 1, 12, 0);
+  await addChat("cold", "Support without cache breakpoints", 1, 12, 0);
   await addChat("full", "Questions about a long contract", 0, 0, 0);
   const message = { role: "user", content: "The contract", token_count: 9000, pinned: true };
   await node.call("POST", "/contexts/full/messages", { message });
@@ -56,11 +56,29 @@ test("the overview has the totals, and a chat that needs attention is one click 
 
   await page.getByLabel("Period").selectOption("7");
   await page.waitForFunction(() => document.querySelectorAll(".days g").length === 7);
-  await page.locator(".attention li", { hasText: "Poor cache" }).getByRole("link").click();
-  await page.getByRole("heading", { name: "Support with a clock" }).waitFor();
+  const poor = page.locator(".attention li", { hasText: "Poor cache" });
+  await poor.getByText("Likely cause: no cache breakpoints reach the model").waitFor();
+  await poor.getByRole("link").click();
+  await page.getByRole("heading", { name: "Support without cache" }).waitFor();
   await page.getByRole("searchbox").fill("attention:over_budget");
   await page.locator(".list li:only-child", { hasText: "long contract" }).waitFor();
   assert.deepEqual(page.problems, []);
+});
+
+test("the window's line says that an answer has lost steps", async () => {
+  const output = "The sun shines over the town. ".repeat(40);
+  const parts = Array.from({ length: 12 }, (_, step) => [
+    { type: "step-start" },
+    { type: "tool-look", toolCallId: `c${step}`, state: "output-available", input: {}, output },
+  ]).flat();
+  await node.call("PUT", "/contexts/steps", { model: "gpt-4o", token_budget: 2000 });
+  const messages = [
+    { role: "user", content: "Is it warm?" },
+    { role: "assistant", parts },
+  ];
+  await node.call("POST", "/contexts/steps/messages", { messages });
+  const page = await open(browser, `${node.url}/#/steps`);
+  await page.getByText("The model gets 2 messages (1 lacks some steps or other parts)").waitFor();
 });
 
 test("the margin lists the window, and says who asked for a summary", async () => {

@@ -2,6 +2,7 @@
 
 import type { Explained, Item, Message, WindowResponse } from "../api.ts";
 import { isRecord } from "../gateway.ts";
+import { number } from "../words.ts";
 
 export interface Range {
   from: number;
@@ -136,6 +137,21 @@ export function branchLength(window: WindowResponse, hasRecords: boolean): numbe
     ({ state }) => state === "other_branch" || (hasRecords && state === "blank"),
   );
   return others.reduce((left, { from_seq, to_seq }) => left - (to_seq - from_seq + 1), last_seq);
+}
+
+const LACKS: Partial<Record<Range["state"], string>> = {
+  partial: "some steps or other parts",
+  shortened: "the middle of long texts",
+  cleared: "old tool output or files",
+};
+
+/** What the messages in a window lack, such as "2 lack the middle of long texts". */
+export function lacksOf({ explanation = [] }: WindowResponse): string[] {
+  return Object.entries(LACKS).flatMap(([state, lack]) => {
+    const found = explanation.filter((each) => each.state === state);
+    const total = found.reduce((sum, { from_seq, to_seq }) => sum + to_seq - from_seq + 1, 0);
+    return total ? [`${number(total)} ${total === 1 ? "lacks" : "lack"} ${lack}`] : [];
+  });
 }
 
 /** Whether the model gets at least a part of these messages. */

@@ -8,7 +8,7 @@ import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
 import { Listed, recalledCount, ProfileBlock } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
-import { branchLength } from "./ranges.ts";
+import { branchLength, lacksOf } from "./ranges.ts";
 
 const FORMATS = { openai: "OpenAI", anthropic: "Anthropic", gemini: "Gemini", bedrock: "Bedrock" };
 
@@ -34,7 +34,9 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
   const length = branchLength(window, isOfGateway);
   const seen = window.messages.filter(({ seq }) => seq !== null).length;
   const all = length === 1 ? "the only message" : `all ${count(length, "message")}`;
-  const share = seen < length ? `${number(seen)} of ${count(length, "message")}` : all;
+  const lacks = lacksOf(window);
+  const whole = lacks.length ? count(length, "message") : all;
+  const share = seen < length ? `${number(seen)} of ${count(length, "message")}` : whole;
   // One summary may consist of several messages.
   const covered = window.messages.flatMap(({ covers }) => (covers ? [`${covers}`] : []));
   const summaries = new Set(covered).size;
@@ -45,6 +47,7 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
       <p>
         {version === null ? "The model gets " : "The model got "}
         <b>{share}</b>
+        {lacks.length > 0 && ` (${lacks.join(", ")})`}
         {recalled > 0 && ` and ${number(recalled)} recalled`}
         {summaries > 0 && ` and ${summaries === 1 ? "a summary" : `${summaries} summaries`}`}:{" "}
         {number(used_tokens)} of {count(token_budget, "token")}
