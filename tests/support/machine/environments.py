@@ -59,7 +59,9 @@ class Environment(NamedTuple):
 
 
 PYTHON_SDKS = Environment(
-    "frameworks", "tests/clients/frameworks/requirements.lock", sources=("clients/python",)
+    "frameworks",
+    "tests/clients/frameworks/requirements.lock",
+    sources=("clients/python", "windows"),
 )
 """Real SDKs and frameworks for the Python client (400 MB)."""
 

@@ -56,6 +56,9 @@ class Recipe(msgspec.Struct, forbid_unknown_fields=True):
     a string, and `message`, which is the same as a user's message with an id."""
     gateway: bool = False
     """Whether OpenAI's URL leads to a gateway. The gateway has the budget then, not the code."""
+    packages: list[str] = []
+    """For a middleware of the library, the arguments of `pip install` that its runs need, such as
+    `./windows[anthropic]`. The recipe must also pass in an environment that has nothing else."""
 
 
 class Run(NamedTuple):

@@ -1,0 +1,148 @@
+"""Middleware for the clients of Anthropic's SDK, including their tool runner.
+
+client = Anthropic(middleware=[WindowMiddleware(budget=100_000)])
+"""
+
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Unpack
+
+import httpx2
+from anthropic import APIRequest, BadRequestError, Middleware
+from anyio import to_thread
+
+from context_windows import (
+    HISTORY_TOOL_NAMES,
+    AnthropicRequest,
+    FittedWindow,
+    HistoryTools,
+    fit,
+)
+from context_windows.frameworks import MiddlewareOptions
+
+_NO_THREADS = (
+    "WindowMiddleware needs the whole conversation in each request, so it cannot be used with a"
+    " thread that Anthropic stores. Send all messages, or use a client without this middleware."
+)
+
+
+class WindowMiddleware(Middleware):
+    """Replaces the messages of each request to the Messages API with their window.
+
+    It works with `Anthropic` and `AsyncAnthropic`, for `create`, `stream`, `parse` and the tool
+    runner. The model, the system prompt and the tools come from the request. Your own list of
+    messages is not changed, and one instance can serve any number of conversations. Batches and
+    `count_tokens` are sent unchanged.
+
+    Args:
+        history_tools: Whether to give the model the tools `search_history` and `read_message`. The
+            middleware replaces whatever result your code or the tool runner sends for their calls.
+        on_window: A function that is called with each window, for example to log its `omitted`.
+            With an asynchronous client it runs in a worker thread.
+        options: The arguments of `fit` with the same names. If a request has a top-level
+            `cache_control`, no further cache breakpoints are added.
+
+    Raises:
+        InvalidInputError: An option is invalid.
+        InvalidPolicyError: The policy is invalid.
+    """
+
+    def __init__(
+        self,
+        *,
+        history_tools: bool = False,
+        on_window: Callable[[FittedWindow[AnthropicRequest]], object] | None = None,
+        **options: Unpack[MiddlewareOptions],
+    ) -> None:
+        if unknown := options.keys() - MiddlewareOptions.__annotations__.keys():
+            raise TypeError(f"WindowMiddleware has no option {min(unknown)!r}.")
+        # Invalid options fail here rather than in the first request. Any known model will do.
+        fit([], model="claude-opus-5-5", format="anthropic", warn=False, **options)
+        self._options = options
+        self._has_history_tools = history_tools
+        self._on_window = on_window
+        if history_tools:
+            # The tool runner warns of calls that it cannot run, but the middleware answers these.
+            names = "|".join(HISTORY_TOOL_NAMES)
+            warnings.filterwarnings("ignore", f"Tool '({names})' not found in tool runner")
+
+    def handle(self, request: APIRequest, call_next: Callable[[APIRequest], Any]) -> Any:
+        """Send a request of a synchronous client with its window."""
+        return call_next(self._fitted(request) if _calls_model(request) else request)
+
+    async def handle_async(
+        self, request: APIRequest, call_next: Callable[[APIRequest], Any]
+    ) -> Any:
+        """Send a request of an asynchronous client with its window."""
+        if _calls_model(request):
+            request = await to_thread.run_sync(self._fitted, request)
+        return await call_next(request)
+
+    def _fitted(self, request: APIRequest) -> APIRequest:
+        body: Any = request.json
+        if body.get("thread"):
+            raise _thread_error(request)
+        messages, tools = body["messages"], body.get("tools")
+        if self._has_history_tools:
+            messages, tools = _with_history_results(messages), _with_history_tools(tools or [])
+        options = self._options.copy()
+        if body.get("cache_control"):  # A fifth cache breakpoint would be an error.
+            options["cache_marks"] = False
+        window = fit(
+            messages,
+            model=body["model"],
+            format="anthropic",
+            instructions=body.get("system"),
+            tools=tools,
+            **options,
+        )
+        if self._on_window:
+            self._on_window(window)
+        return request.copy(body={**body, **window.request})
+
+
+def _calls_model(request: APIRequest) -> bool:
+    return (request.method.lower(), request.path) == ("post", "/v1/messages")
+
+
+def _thread_error(request: APIRequest) -> BadRequestError:
+    """Return the error with which the API rejects a request that it cannot add to a thread.
+
+    The tool runner uses a thread by default. After this error it sends the whole history instead.
+    """
+    body = {
+        "error": {"message": _NO_THREADS, "details": {"error_code": "thread_unsupported_request"}}
+    }
+    response = httpx2.Response(400, json=body, request=httpx2.Request("POST", request.url))
+    return BadRequestError(_NO_THREADS, response=response, body=body)
+
+
+def _with_history_tools(tools: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Add the definitions of the history tools, unless the request already has them."""
+    names = {tool.get("name") for tool in tools}
+    ours = HistoryTools.definitions("anthropic")
+    return [*tools, *(tool for tool in ours if tool["name"] not in names)]
+
+
+def _with_history_results(messages: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the messages with the real result for each call of a history tool.
+
+    A call sees only the messages before it, so its result is the same in every later request.
+    """
+    answered: list[Mapping[str, Any]] = []
+    results: dict[str, str] = {}
+    for message in messages:
+        if isinstance(message["content"], str):
+            answered.append(message)
+            continue
+        blocks = []
+        for block in message["content"]:
+            if block["type"] == "tool_use" and block["name"] in HISTORY_TOOL_NAMES:
+                results[block["id"]] = HistoryTools(answered).call(block["name"], block["input"])
+            if block["type"] == "tool_result" and block["tool_use_id"] in results:
+                result = results.pop(block["tool_use_id"])
+                blocks.append({**block, "content": result, "is_error": False})
+            else:
+                blocks.append(block)
+        answered.append({**message, "content": blocks})
+    return answered
