@@ -48,10 +48,11 @@ class NotInstalled(Exception):
 
 
 @contextmanager
-def running_harness(folder: Path, size: Size) -> Iterator["Harness"]:
-    """`folder` is for temporary files."""
+def running_harness(folder: Path, size: Size, python: Path | None = None) -> Iterator["Harness"]:
+    """`folder` is for temporary files. `python` runs the recipes with only its own packages, in
+    place of the environment that has all frameworks."""
     with running_node(folder / "node", "--shards", "2") as node:
-        harness = Harness(folder, size, node.url)
+        harness = Harness(folder, size, node.url, python)
         try:
             yield harness
         finally:
@@ -62,7 +63,8 @@ class Harness:
     """With the size `SHORT` it installs nothing. The recipes then get `plain_sdks`, and requests
     are checked only by the providers' rules, not by the types of their SDKs."""
 
-    def __init__(self, folder: Path, size: Size, store_url: str) -> None:
+    def __init__(self, folder: Path, size: Size, store_url: str, python: Path | None) -> None:
+        self._own_python = python
         self._folder, self._size, self._store_url = folder, size, store_url
         self._is_short = size == SHORT
         self._apps: dict[str, Process] = {}
@@ -142,15 +144,17 @@ class Harness:
                 for name in self._apps.keys() - {"library"}:
                     self._apps.pop(name).close()
             is_python = run.language == "python"
-            self._apps[run.framework] = Process(self._python() if is_python else self._node())
+            self._apps[run.framework] = Process(self._python(run) if is_python else self._node())
         return self._apps[run.framework]
 
-    def _python(self) -> Command:
+    def _python(self, run: Run) -> Command:
         path = ":".join(str(ROOT / folder) for folder in ("clients/python", "windows", "tests"))
         command = ["-m", "support.ways_in.python_app"]
         if self._is_short:
             return Command([sys.executable, *command, "--plain-sdks"], {"PYTHONPATH": path})
         _install_python_packages()
+        if self._own_python and run.name not in REFERENCES.values():
+            return Command([str(self._own_python), *command], {"PYTHONPATH": str(ROOT / "tests")})
         return Command([str(PYTHON_SDKS.folder / "bin/python"), *command], {"PYTHONPATH": path})
 
     def _node(self) -> Command:
