@@ -10,6 +10,7 @@ from contextstore import AsyncStore
 from contextstore.frameworks.agent_framework import ContextStoreHistoryProvider
 
 PNG = "data:image/png;base64,iVBORw0KGgo="
+EACH_CALL = {"require_per_service_call_history_persistence": True}
 
 
 def weather(city: str) -> str:
@@ -23,7 +24,7 @@ async def test_an_agent_remembers_its_conversation(
     for question in ("Is it warm?", "And tomorrow?"):
         history = ContextStoreHistoryProvider(async_store)
         client = OpenAIChatCompletionClient(model="gpt-5.5", async_client=openai)
-        agent = Agent(client, tools=[weather], context_providers=[history])
+        agent = Agent(client, tools=[weather], context_providers=[history], **EACH_CALL)
         await agent.run(question, session=agent.create_session(session_id=chat_id))
 
     roles = [message.role for message in await history.get_messages(chat_id)]
@@ -43,7 +44,7 @@ async def test_a_call_goes_on_after_its_approval(
 ) -> None:
     client = OpenAIChatCompletionClient(model="gpt-5.5", async_client=openai)
     history = ContextStoreHistoryProvider(async_store)
-    agent = Agent(client, tools=[refund], context_providers=[history])
+    agent = Agent(client, tools=[refund], context_providers=[history], **EACH_CALL)
     session = agent.create_session(session_id=chat_id)
     asked = await agent.run("A refund, please.", session=session)
     # The approval comes with another request, maybe to another process.

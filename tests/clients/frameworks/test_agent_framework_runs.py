@@ -3,14 +3,14 @@
 import json
 import random
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_framework import Agent, Content, FileHistoryProvider, Message, tool
+from agent_framework import Agent, Content, ContextProvider, FileHistoryProvider, Message, tool
 from agent_framework.exceptions import ChatClientException
 from agent_framework.openai import OpenAIChatClient, OpenAIChatCompletionClient
+from evicted_secret import BUDGET, POLICY, QUESTIONS, check_recalled
 from network import Network, seeds
 from scripted_openai import LONG, ScriptedOpenAI
 
@@ -42,18 +42,14 @@ def refund() -> str:
 
 
 def build_agent(
-    provider: ScriptedOpenAI,
-    history: Any,
-    client: Any = OpenAIChatCompletionClient,
-    *,
-    saves_each_call: bool = True,
+    provider: ScriptedOpenAI, history: Any, client: Any = OpenAIChatCompletionClient
 ) -> Any:
     return Agent(
         client(model="gpt-5.5", async_client=provider.client),
         tools=[weather, silent, broken, refund],
         context_providers=[history],
         default_options={"store": False},
-        require_per_service_call_history_persistence=saves_each_call,
+        require_per_service_call_history_persistence=True,
     )
 
 
@@ -61,7 +57,7 @@ async def play(seed: int, history: Any, chat_id: str) -> list[Any]:
     """Do generated runs. Returns what the app and the model saw after each."""
     choose, provider = random.Random(seed), ScriptedOpenAI(seed)
     client = OpenAIChatClient if seed % 4 >= 2 else OpenAIChatCompletionClient
-    agent = build_agent(provider, history, client, saves_each_call=seed % 2 == 1)
+    agent = build_agent(provider, history, client)
     session = agent.create_session(session_id=chat_id)
     seen: list[Any] = []
     requests: list[Content] = []
@@ -74,7 +70,7 @@ async def play(seed: int, history: Any, chat_id: str) -> list[Any]:
             ]
         question = Message("user", contents, message_id=choose.choice((None, f"m-{number}")))
         provider.is_failing = operation == "fail" and not requests
-        with suppress(ChatClientException):
+        try:
             if operation == "stream" and client is OpenAIChatCompletionClient:
                 response = await agent.run(
                     question, session=session, stream=True
@@ -82,6 +78,9 @@ async def play(seed: int, history: Any, chat_id: str) -> list[Any]:
             else:
                 response = await agent.run(question, session=session)
             requests = response.user_input_requests
+        except ChatClientException:
+            if isinstance(history, FileHistoryProvider):  # Ours stores a question before the call.
+                await history.save_messages(chat_id, [question])
         messages = await history.get_messages(chat_id, state=session.state.get(history.source_id))
         seen += [operation, provider.inputs[:], [plain(each) for each in messages]]
         provider.inputs[:] = [[] for _ in provider.inputs]
@@ -149,12 +148,59 @@ async def test_a_call_has_a_result_after_the_model_failed_inside_a_run(
         assert [each["role"] for each in given[:4]] == ["user", "assistant", "tool", "user"]
 
 
-@pytest.mark.parametrize("saves_each_call", [True, False])
 async def test_each_call_of_the_model_is_counted_once(
-    async_store: AsyncStore, chat_id: str, saves_each_call: bool
+    async_store: AsyncStore, chat_id: str
 ) -> None:
-    history = ContextStoreHistoryProvider(async_store, model="gpt-5.5")
-    agent = build_agent(ScriptedOpenAI(steps=2), history, saves_each_call=saves_each_call)
+    agent = build_agent(ScriptedOpenAI(steps=2), ContextStoreHistoryProvider(async_store))
     await agent.run("Is it warm?", session=agent.create_session(session_id=chat_id))
     usage = (await async_store.context(chat_id).info()).usage["gpt-5.5"]
     assert (usage["input_tokens"], usage["output_tokens"]) == (300, 30)
+
+
+async def test_an_agent_must_save_each_call(async_store: AsyncStore) -> None:
+    agent = build_agent(ScriptedOpenAI(), ContextStoreHistoryProvider(async_store))
+    agent.require_per_service_call_history_persistence = False
+    with pytest.raises(ValueError, match="require_per_service_call_history_persistence=True"):
+        await agent.run("Is it warm?")
+
+
+async def test_a_repeated_run_stores_one_question_and_one_answer(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    provider, history = ScriptedOpenAI(steps=0), ContextStoreHistoryProvider(async_store)
+    agent, question = build_agent(provider, history), Message("user", ["Well?"], message_id="m")
+    provider.is_failing = True
+    with pytest.raises(ChatClientException):
+        await agent.run(question, session=agent.create_session(session_id=chat_id))
+    for _ in range(2):
+        await agent.run(question, session=agent.create_session(session_id=chat_id))
+    assert [given[-1]["role"] for given in provider.inputs] == ["user"] * 3
+    assert [each.text for each in await history.get_messages(chat_id)] == ["Well?", "Yes."]
+
+
+async def test_the_model_gets_each_source_of_messages_once(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    class Facts(ContextProvider):
+        async def before_run(self, *, context: Any, **others: Any) -> None:
+            context.extend_messages(self, [Message("user", ["A fact."])])
+
+    provider = ScriptedOpenAI(steps=0)
+    agent = build_agent(provider, ContextStoreHistoryProvider(async_store))
+    agent.context_providers.append(Facts("facts"))
+    agent.default_options["instructions"] = "Be brief."
+    await async_store.context(chat_id).append({"role": "user", "content": "From another SDK."})
+    await agent.run("Well?", session=agent.create_session(session_id=chat_id))
+    texts = [each["content"] for each in provider.inputs[0]]
+    assert texts == ["Be brief.", "From another SDK.", "A fact.", "Well?"]
+
+
+async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id: str) -> None:
+    provider = ScriptedOpenAI(steps=0)
+    history = ContextStoreHistoryProvider(async_store, budget=BUDGET, policy=POLICY)
+    agent = build_agent(provider, history)
+    agent.default_options["tools"] = []
+    for question in QUESTIONS:
+        await agent.run(question, session=agent.create_session(session_id=chat_id))
+    stored = [each async for each in async_store.context(chat_id).history()]
+    check_recalled(provider.inputs[-1:], stored)

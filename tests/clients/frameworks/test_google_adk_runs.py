@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from google.adk.agents import LlmAgent
+from google.adk.apps import App
 from google.adk.events.event import Event
 from google.adk.models.base_llm import BaseLlm
 from google.adk.models.llm_request import LlmRequest
@@ -24,7 +25,7 @@ from scripted_openai import LONG
 
 from contextstore import AsyncStore
 from contextstore.frameworks import google_adk
-from contextstore.frameworks.google_adk import ContextStoreSessionService
+from contextstore.frameworks.google_adk import ContextStorePlugin, ContextStoreSessionService
 
 OPERATIONS = 5 * ["run"] + ["fail", "state", "batch", "rewind", "rewind", "delete"]
 UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -182,6 +183,21 @@ async def test_what_the_window_has_shortened_is_shortened_for_the_model(
     for each in model.inputs:
         appended = await async_store.context(uuid.uuid4().hex).append(each, format="gemini")
         assert appended.token_estimate <= 300
+
+
+async def test_the_first_call_leaves_room_for_the_instructions(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    """ADK builds that request before the window knows the agent's instructions."""
+    model, service = (
+        Scripted(model="gemini-3-pro"),
+        ContextStoreSessionService(async_store, budget=2000),
+    )
+    agent = LlmAgent(name="a", model=model, static_instruction=LONG * 3, instruction="Be brief.")
+    app = App(name=f"a{chat_id}", root_agent=agent, plugins=[ContextStorePlugin(service)])
+    await ask(Runner(app=app, session_service=service, auto_create_session=True), LONG * 5)
+    (given,) = model.inputs
+    assert len(given) == 2 and "Be brief." in str(given) and "omitted" in str(given)
 
 
 @pytest.mark.parametrize("budget", [None, 2000])

@@ -19,10 +19,12 @@ from llama_index.core.llms.mock import (
     MockFunctionCallingLLMWithChatMemoryOfLastCall,
 )
 from llama_index.core.memory import BaseMemory, ChatMemoryBuffer
+from llama_index.llms.openai import OpenAI
 from network import Network, seeds
+from scripted_openai import LONG, ScriptedOpenAI
 
 from contextstore import Store
-from contextstore.frameworks.llama_index import ContextStoreMemory
+from contextstore.frameworks.llama_index import ContextStoreAgent, ContextStoreMemory
 
 
 def weather() -> str:
@@ -46,6 +48,18 @@ async def test_an_agent_remembers_its_conversation(store: Store, chat_id: str) -
     roles = [message.role.value for message in model.last_chat_messages]
     assert roles == ["user", "assistant", "tool", "assistant", "user", "assistant", "tool"]
     assert store.context(chat_id).window("anthropic").ends_with == "assistant"
+
+
+async def test_each_step_is_stored_with_its_usage(store: Store, chat_id: str) -> None:
+    provider = ScriptedOpenAI(steps=2)
+    llm = OpenAI("gpt-4o", async_openai_client=provider.client)
+    agent = ContextStoreAgent(llm=llm, system_prompt=LONG * 3, tools=[weather])
+    await agent.run(LONG * 5, memory=ContextStoreMemory(chat_id, store, budget=2000))
+    assert "omitted" in str(provider.inputs[0]) and "usage" not in str(provider.inputs)
+    info = store.context(chat_id).info()
+    assert (info.last_seq, info.usage["gpt-4o"]["input_tokens"]) == (6, 300)
+    with pytest.raises(TypeError, match="memory=ContextStoreMemory"):
+        await agent.run("Is it warm?")
 
 
 def test_messages_come_back_equal(store: Store, chat_id: str) -> None:
@@ -109,7 +123,8 @@ async def chat(memory: BaseMemory, seed: int) -> list[Any]:
         action = chance.choice(["agent"] * 3 + ["engine", "stream", "put", "set", "call", "reset"])
         is_async = chance.random() < 0.5
         if action == "agent":
-            agent = FunctionAgent(llm=model, tools=[weather], streaming=is_async)
+            kind = ContextStoreAgent if isinstance(memory, ContextStoreMemory) else FunctionAgent
+            agent = kind(llm=model, tools=[weather], streaming=is_async)
             question = chance.choice(["Is it warm?", "Go on."])
             await agent.run(question, chat_history=history, memory=memory)
         elif action == "engine":

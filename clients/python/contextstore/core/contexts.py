@@ -45,8 +45,6 @@ MessageName = int | str
 
 INLINE_BYTES_MAX = 2048
 """A request first names larger settings, and those with tools, by their hash alone."""
-BUDGET_MAX = 10_000_000
-"""The largest budget that the server takes, in tokens."""
 
 
 class WindowRead(NamedTuple):
@@ -407,14 +405,6 @@ class ContextCalls:
         body = encode({"context": self._prefix + self._id, **settings})
         response = yield from self.exchange.send(Request("POST", "/v1/policies/preview", body))
         return parse_response(PolicyPreview, response.json())
-
-    def count(self, messages: Iterable[Any]) -> Steps[int]:
-        """The tokens that messages would have in a context with this model. Stores nothing."""
-        body = {"messages": extract_messages(messages), "token_budget": BUDGET_MAX}
-        model = self.settings.get("model_family") or self.settings.get("model")
-        body |= _given({"model": model, "policy": {"strategy": "last_n"}})
-        request = Request("POST", "/v1/policies/preview", encode(body))
-        return int((yield from self.exchange.send(request)).json()["after"]["used_tokens"])
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
         """A message of any branch. Raises `NotFound`."""

@@ -7,20 +7,30 @@ agent = Agent(
 await agent.run("Where is my order?", session=agent.create_session(session_id="chat-42"))
 """
 
+import copy
 import json
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from types import EllipsisType
 from typing import Any
 
-from agent_framework import Content, HistoryProvider, Message, SessionContext
+from agent_framework import (
+    ChatContext,
+    ChatMiddleware,
+    Content,
+    FunctionTool,
+    HistoryProvider,
+    Message,
+    SessionContext,
+)
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.messages import encode, with_usage
 from contextstore.frameworks.blanks import with_blanks
-from contextstore.frameworks.foreign import are_foreign, from_openai
+from contextstore.frameworks.call_settings import ModelCall, counts_call, has_stale_thinking
+from contextstore.frameworks.foreign import are_foreign, conversation, from_openai
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
 
@@ -44,8 +54,9 @@ _FIELDS = {
 MEMBERS = ("author_name", "message_id", "additional_properties")
 """What a message has besides its role and its contents."""
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
-_INPUT: ContextVar[Sequence[Message]] = ContextVar("input", default=())
-"""The messages that the model gets after the history. `get_messages` has no argument for them."""
+_BREAKPOINT = {"cache_control": {"type": "ephemeral"}}
+_CALL: ContextVar[ModelCall | None] = ContextVar("call", default=None)
+"""The call of the model that a window is read for. `get_messages` has no argument for it."""
 _RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
 """The response whose messages are saved. `save_messages` has no argument for it."""
 _COUNTS = {
@@ -61,8 +72,9 @@ class ContextStoreHistoryProvider(HistoryProvider):
     """Keeps each session as one context. An agent gets its window, which fits the budget and keeps
     each tool call with its result.
 
-    The window leaves room for the question. With `require_per_service_call_history_persistence`,
-    the agent reads it before each call of the model, so the budget also holds inside a run.
+    Before each call of the model, the question or the tool results are stored, and the window is
+    fitted to the call's model, instructions and tools. The agent needs
+    `require_per_service_call_history_persistence=True` for this.
 
     A question with a `message_id` is stored once. So an app may repeat a run, or send the whole
     chat each time.
@@ -70,7 +82,7 @@ class ContextStoreHistoryProvider(HistoryProvider):
     Args:
         store: The client.
         budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window.
+        model: The model's real name, if the agent knows only an alias or a deployment.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of each context, such as the user by whom `erase` finds it. A function
             gets the id of the session.
@@ -92,22 +104,32 @@ class ContextStoreHistoryProvider(HistoryProvider):
         **options: Any,
     ) -> None:
         super().__init__(source_id, **options)
-        self._store = store
+        self._model = model
         self._open = partial(
             store.context, budget=budget, model=model, policy=policy, retention=retention
         )
         self._metadata = metadata
 
-    async def before_run(self, *, context: SessionContext, **others: Any) -> None:
-        """Give the run its history, with room for its input."""
-        token = _INPUT.set(context.input_messages)
-        try:
-            await super().before_run(context=context, **others)
-        finally:
-            _INPUT.reset(token)
+    async def before_run(self, *, agent: Any, context: SessionContext, **others: Any) -> None:
+        """Give the run its history, and a middleware that applies the window to each call."""
+        if not getattr(agent, "require_per_service_call_history_persistence", False):
+            raise ValueError(
+                "Give the agent require_per_service_call_history_persistence=True. Otherwise the"
+                " budget cannot be kept while the model calls tools."
+            )
+        if self._middleware_key in context.metadata:  # This is a later call of the same run.
+            return
+        load = partial(super().before_run, agent=agent, **others)
+        middleware = _WindowMiddleware(self, context.session_id, self._model, load)
+        context.metadata[self._middleware_key] = middleware
+        context.extend_middleware(self.source_id, middleware)
+        await load(context=context)
 
     async def after_run(self, *, context: SessionContext, **others: Any) -> None:
-        """Save the messages of the run, with its usage."""
+        """Save the model's answer with its usage, and any input that is not stored yet."""
+        if middleware := context.metadata.get(self._middleware_key):
+            context = copy.copy(context)  # Other providers need the whole input.
+            context.input_messages = middleware.unsaved(context.input_messages)
         token = _RESPONSE.set(context.response)
         try:
             await super().after_run(context=context, **others)
@@ -117,26 +139,24 @@ class ContextStoreHistoryProvider(HistoryProvider):
     async def get_messages(
         self, session_id: str | None, *, state: dict[str, Any] | None = None, **kwargs: Any
     ) -> list[Message]:
-        """The messages for the next run; none in a new session."""
-        chat = self._chat(session_id)
+        """Return the messages of the window. A new session has none."""
+        chat, call = self._chat(session_id), _CALL.get()
         try:
-            window, budget = await chat.window("parts", explain=True), None
-            free = window.token_budget - window.used_tokens
-            new = [_as_said(_stored(each)) for each in _INPUT.get()]
-            # No token is shorter than a byte, so most inputs need no count.
-            if new and len(encode(new)) > free:
-                tokens = await self._store._run(chat._calls.count(new))
-                if tokens > free:
-                    budget = max(1, window.token_budget - tokens)
-                    window = await chat.window("parts", budget=budget, explain=True)
-            messages = await with_blanks(chat, window)
-            if are_foreign(messages, {KEPT, APPROVAL, *_TYPES}):
-                window = await chat.window("openai", budget=budget, cache_marks=False)
-                messages = [from_openai(each) for each in window.messages]
+            window = await chat.window("parts", explain=True)
+            if call and not counts_call(window, call):
+                await chat.update(**call)
+                window = await chat.window("parts", explain=True)
+            stored = await with_blanks(chat, window)
+            if are_foreign(stored, {KEPT, APPROVAL, *_TYPES}):
+                converted = await chat.window("openai", cache_marks=False)
+                return [_message_in(from_openai(each)) for each in conversation(converted, window)]
         except NotFound:
             return []
-        markers = _missing_results(messages, _INPUT.get())
-        return [_message_in(each) for each in (*messages, *markers)]
+        messages = [_message_in(each) for each in stored]
+        for message, each in zip(messages, stored, strict=True):
+            if has_stale_thinking(window, each["seq"]):
+                message.contents = [c for c in message.contents if c.type != "text_reasoning"]
+        return messages
 
     async def save_messages(
         self,
@@ -162,10 +182,123 @@ class ContextStoreHistoryProvider(HistoryProvider):
                 while new and new[0]["role"] != "user":
                     del new[0]
 
+    @property
+    def _middleware_key(self) -> str:
+        """The key of this provider's middleware in the metadata of a run."""
+        return f"{self.source_id}.window"
+
     def _chat(self, session_id: str | None) -> AsyncContext:
         if session_id is None:
             raise ValueError("Give the run a session, such as agent.create_session().")
         return self._open(session_id, metadata=metadata_for(self._metadata, session_id) or None)
+
+
+class _WindowMiddleware(ChatMiddleware):
+    """Stores the input of each call of the model in one run, and sends the window instead."""
+
+    def __init__(
+        self,
+        history: HistoryProvider,
+        session_id: str | None,
+        model: str | None,
+        load: Callable[..., Awaitable[None]],
+    ) -> None:
+        self._history, self._session_id, self._model, self._load = history, session_id, model, load
+        self._saved: dict[int, Message] = {}
+        """The stored input by `id`. Holding the messages keeps their ids from being reused."""
+
+    def unsaved(self, messages: Sequence[Message]) -> list[Message]:
+        """Return the messages that this middleware has not stored."""
+        return [each for each in messages if id(each) not in self._saved]
+
+    async def process(self, context: ChatContext, call_next: Callable[[], Awaitable[None]]) -> None:
+        given, options = context.messages, context.options or {}
+        inputs = [each for each in given if self._history.store_inputs and not _source(each)]
+        await self._history.save_messages(self._session_id, self.unsaved(inputs))
+        window = await self._window(_model_call(context, self._model))
+        if _is_repeated(inputs, window):
+            window += [*_missing_results(window[-1]), inputs[-1]]
+        else:
+            self._saved.update((id(each), each) for each in inputs)
+        # Messages of other context providers are not stored. They come before the newest input.
+        sent = {id(each) for each in inputs}
+        others = [m for m in given if id(m) not in sent and _source(m) != self._history.source_id]
+        position = max(0, len(window) - len(inputs))
+        context.messages = [*window[:position], *others, *window[position:]]
+        if getattr(context.client, "OTEL_PROVIDER_NAME", "") == "anthropic":
+            context.options = _with_breakpoints(options, context.messages)
+        try:
+            await call_next()
+        finally:  # The framework passes these messages on to all history providers.
+            context.messages, context.options = given, options
+
+    async def _window(self, call: ModelCall) -> list[Message]:
+        """Load the window as the framework loads a history, which drops settled approvals."""
+        loaded = SessionContext(session_id=self._session_id, input_messages=[])
+        token = _CALL.set(call)
+        try:
+            await self._load(context=loaded)
+        finally:
+            _CALL.reset(token)
+        return list(loaded.get_messages())
+
+
+def _source(message: Message) -> str | None:
+    """Return the id of the context provider that added a message, or None for a run's input."""
+    source: str | None = message.additional_properties.get("_attribution", {}).get("source_id")
+    return source
+
+
+def _model_call(context: ChatContext, model: str | None) -> ModelCall:
+    options = context.options or {}
+    tools = [
+        each.to_json_schema_spec() if isinstance(each, FunctionTool) else each
+        for each in options.get("tools") or ()
+    ]
+    return {
+        "model": model or options.get("model") or getattr(context.client, "model", None),
+        "instructions": _instruction_blocks(options) or "",
+        "tools": json.loads(encode(tools)),
+    }
+
+
+def _instruction_blocks(options: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the instructions as text blocks. They may be a string, a block, or a list of both."""
+    given = options.get("instructions") or []
+    return [
+        {"type": "text", "text": each} if isinstance(each, str) else dict(each)
+        for each in ([given] if isinstance(given, str | Mapping) else given)
+    ]
+
+
+def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -> dict[str, Any]:
+    """Add cache breakpoints after the instructions and at the end of the request, unless the app
+    has set its own. The framework's client for Anthropic cannot send one within the messages."""
+    blocks = _instruction_blocks(options)
+    if "cache_control" in options or any("cache_control" in each for each in blocks):
+        return dict(options)
+    # That client rejects instructions in blocks if the messages begin with a system message.
+    if not blocks or (messages and messages[0].role == "system"):
+        return {**options, **_BREAKPOINT}
+    return {**options, **_BREAKPOINT, "instructions": [*blocks[:-1], blocks[-1] | _BREAKPOINT]}
+
+
+def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
+    """Whether the input ends with a question that was already stored, and has been answered."""
+    if not (inputs and window and inputs[-1].role == "user" and inputs[-1].message_id):
+        return False
+    return bool(window[-1].role == "assistant")
+
+
+def _missing_results(last: Message) -> list[Message]:
+    """Return markers for the tool calls of a run that has failed. Providers reject a call without a
+    result, and the server adds its own markers only when it stores another message."""
+    results = [
+        Content.from_function_result(each.call_id, result=NO_RESULT)
+        for each in last.contents
+        if each.type == "function_call"
+    ]
+    return [Message("tool", results)] if results else []
 
 
 def _with_response_usage(messages: list[dict[str, Any]], response: Any) -> list[dict[str, Any]]:
@@ -176,27 +309,6 @@ def _with_response_usage(messages: list[dict[str, Any]], response: Any) -> list[
         model = getattr(response.raw_representation, "model", None)
         messages[answers[-1]] = with_usage(messages[answers[-1]], usage, model)
     return messages
-
-
-def _missing_results(
-    history: Sequence[dict[str, Any]], given: Sequence[Message]
-) -> list[dict[str, Any]]:
-    """Markers for the last calls of a run that failed, if a new question follows them.
-
-    The framework saves results only with the next answer, and providers refuse a call without one.
-    The server adds the same markers once the question is stored."""
-    kinds = {content.type for message in given for content in message.contents}
-    if not history or not kinds or kinds & {"function_result", "function_approval_response"}:
-        return []
-    parts = history[-1]["parts"]
-    if any(part["type"] == APPROVAL for part in parts):
-        return []
-    results = [
-        {"type": "tool_result", "tool_call_id": part["tool_call_id"], "output": NO_RESULT}
-        for part in parts
-        if part["type"] == "tool_call"
-    ]
-    return [{"role": "tool", "parts": results, "metadata": {}}] if results else []
 
 
 def _stored(message: Message) -> dict[str, Any]:
@@ -212,19 +324,6 @@ def _stored(message: Message) -> dict[str, Any]:
     if message.role == "user" and message.message_id:
         stored["id"] = message.message_id
     return stored
-
-
-def _as_said(message: dict[str, Any]) -> dict[str, Any]:
-    """A message of the same size that needs no other one: a result counts only after its call."""
-    parts = []
-    for part in message["parts"]:
-        if part["type"] != "tool_result":
-            parts.append(part)
-        elif isinstance(part["output"], list):
-            parts += part["output"]
-        else:
-            parts.append({"type": "text", "text": _written(part)})
-    return {"role": "user", "parts": parts}
 
 
 def _split(content: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -9,6 +9,7 @@ import json
 from collections.abc import Collection, Iterable
 
 from contextstore.core.messages import JsonObject
+from contextstore.core.responses import Window
 
 
 def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
@@ -17,6 +18,16 @@ def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
         "source" in message or any(part["type"] not in types for part in message["parts"])
         for message in messages
     )
+
+
+def conversation(converted: Window, stored: Window) -> list[JsonObject]:
+    """Return the messages of a window in the format `openai` without the instructions, which the
+    framework sends by itself. `stored` is the same window in the format `parts`."""
+    messages, instructions = converted.messages, stored.body.get("instructions")
+    # If the model's format has joined the instructions with a message, that message has to stay.
+    if instructions and messages and _words(messages[0]["content"]) == _words(instructions):
+        return messages[1:]
+    return messages
 
 
 def from_openai(message: JsonObject) -> JsonObject:
@@ -31,6 +42,12 @@ def from_openai(message: JsonObject) -> JsonObject:
         parts = [{"type": "text", "text": content}] if isinstance(content, str) else [*content]
         parts += map(to_call_part, message.get("tool_calls", ()))
     return {"role": message["role"], "parts": parts, "metadata": {}}
+
+
+def _words(content: str | list[JsonObject] | None) -> list[str]:
+    if isinstance(content, str):
+        return content.split()
+    return [word for part in content or () for word in part.get("text", "").split()]
 
 
 def to_call_part(call: JsonObject) -> JsonObject:

@@ -1,6 +1,8 @@
 """The session service of Google's Agent Development Kit.
 
-runner = Runner(agent=agent, app_name="shop", session_service=ContextStoreSessionService(store))
+service = ContextStoreSessionService(AsyncStore(), budget=100_000)
+app = App(name="shop", root_agent=agent, plugins=[ContextStorePlugin(service)])
+runner = Runner(app=app, session_service=service)
 """
 
 import uuid
@@ -11,10 +13,14 @@ from hashlib import blake2b
 from types import EllipsisType
 from typing import Any, NamedTuple
 
+from google.adk.agents.context_cache_config import ContextCacheConfig
 from google.adk.errors._stale_session_error import StaleSessionError
 from google.adk.errors.already_exists_error import AlreadyExistsError
 from google.adk.errors.session_not_found_error import SessionNotFoundError
 from google.adk.events.event import Event
+from google.adk.flows.llm_flows.contents import request_processor
+from google.adk.models.llm_request import LlmRequest
+from google.adk.plugins.base_plugin import BasePlugin
 from google.adk.sessions.base_session_service import (
     BaseSessionService,
     GetSessionConfig,
@@ -34,6 +40,12 @@ from contextstore.core.messages import (
 )
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
+from contextstore.frameworks.call_settings import (
+    ModelCall,
+    counts_call,
+    has_stale_thinking,
+    is_claude,
+)
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
 
@@ -54,16 +66,20 @@ SNAPSHOT_EVENTS = 250
 SNAPSHOT_BYTES_MAX = 256 * 1024
 """A larger state gets no snapshot, as the message has to fit its limit."""
 PAGE = 500
+CACHE_LIFETIME_S = 300
+"""The lifetime of Claude's cheapest prompt cache."""
 _SHARED = (State.APP_PREFIX, State.USER_PREFIX)
 
 
 class ContextStoreSessionService(BaseSessionService):
     """Keeps each session as one context, and each event as one message.
 
-    With a `budget` or a `policy`, a session has only the events of its window, so an agent's input
-    fits. State of a user or an app is in the metadata of a context of its own, which has at most
-    16 KiB. A user's sessions and state have the metadata `adk_app` and `adk_user`, and the settings
-    below. The state of an app belongs to no user, and has none of them.
+    With a `budget` or a `policy`, a session has only the events of its window. Add
+    `ContextStorePlugin` to the app, so that the window counts the agent's instructions and tools.
+
+    State of a user or an app is in the metadata of a context of its own, which has at most 16 KiB.
+    A user's sessions and state have the metadata `adk_app` and `adk_user`, and the settings below.
+    The state of an app belongs to no user, and has none of them.
 
     Args:
         store: The client.
@@ -245,6 +261,102 @@ class ContextStoreSessionService(BaseSessionService):
             await app.update(metadata=changes)
         if changes := _state_changes(event, State.USER_PREFIX):
             await user.update(metadata=self._user_metadata(session) | changes, **self._settings)
+
+
+class ContextStorePlugin(BasePlugin):
+    """Fits a session's window to the model, the instructions and the tools of each call.
+
+    For Claude, it also turns on prompt caching unless the app has a `context_cache_config`, and
+    leaves out the thinking that Claude would reject after a compaction.
+
+    Args:
+        service: The runner's session service.
+
+    Raises:
+        ValueError: The service has neither a `budget` nor a `policy`, and thus no window.
+    """
+
+    def __init__(self, service: ContextStoreSessionService) -> None:
+        if not service._has_window:
+            raise ValueError("Give the ContextStoreSessionService a budget or a policy.")
+        super().__init__(name="context_store")
+        self._service = service
+
+    async def before_model_callback(
+        self, *, callback_context: Any, llm_request: LlmRequest
+    ) -> None:
+        invocation = callback_context.get_invocation_context()
+        if invocation.session_service is not self._service:
+            return  # An `AgentTool` runs its agent with the same plugins, in a session in memory.
+        chat, call = self._service._chat(invocation.session), _model_call(llm_request)
+        window = await chat.window("parts", explain=True)
+        if not counts_call(window, call):
+            await chat.update(**call)
+            earlier, window = window, await chat.window("parts", explain=True)
+            if _shown(window) != _shown(earlier):
+                await self._reload(invocation, llm_request)
+        if is_claude(call["model"]):
+            _drop_stale_thinking(llm_request, invocation.session, window)
+            if llm_request.cache_config is None:
+                llm_request.cache_config = ContextCacheConfig(ttl_seconds=CACHE_LIFETIME_S)
+
+    async def _reload(self, invocation: Any, request: LlmRequest) -> None:
+        """Build the request's contents again, because ADK has built them from an earlier window."""
+        session, from_events = invocation.session, LlmRequest()
+        await _add_events(invocation, from_events)
+        current = await self._service.get_session(
+            app_name=session.app_name,
+            user_id=session.user_id,
+            session_id=session.id,
+            config=invocation.run_config and invocation.run_config.get_session_config,
+        )
+        if current is None:
+            raise SessionNotFoundError(f"Session {session.id} does not exist.")
+        session.events[:] = current.events
+        # With a `static_instruction`, ADK sends the agent's instruction as a user's content.
+        request.contents = [
+            each
+            for each in request.contents
+            if each.role == "user" and each not in from_events.contents
+        ]
+        await _add_events(invocation, request)
+
+
+def _model_call(request: LlmRequest) -> ModelCall:
+    instructions = request.config.system_instruction or ""
+    tools = [each.model_dump(mode="json", exclude_none=True) for each in request.config.tools or ()]
+    if not isinstance(instructions, str):  # ADK writes a string, but a plugin may set a `Content`.
+        instructions = "\n".join(part.text or "" for part in instructions.parts)
+    return {"model": request.model, "instructions": instructions, "tools": tools}
+
+
+def _shown(window: Window) -> list[Any]:
+    """Return the content of a window's messages, without their token counts."""
+    return [each["parts"] for each in window.messages]
+
+
+async def _add_events(invocation: Any, request: LlmRequest) -> None:
+    """Let ADK convert the session's events to contents, and add them to the request."""
+    async for _ in request_processor.run_async(invocation, request):
+        pass
+
+
+def _drop_stale_thinking(request: LlmRequest, session: Session, window: Window) -> None:
+    ids = {each.get("id") for each in window.messages if has_stale_thinking(window, each["seq"])}
+    # A request's contents have no ids, so their thinking is recognized by its signature.
+    signatures = {
+        part.thought_signature
+        for event in session.events
+        if event.id in ids and event.content
+        for part in event.content.parts or ()
+    }
+    for content in request.contents:
+        content.parts = [
+            part
+            for part in content.parts or ()
+            if not (part.thought and part.thought_signature in signatures)
+        ]
+    request.contents[:] = [each for each in request.contents if each.parts]
 
 
 def _state_changes(event: Event, prefix: str) -> dict[str, Any]:

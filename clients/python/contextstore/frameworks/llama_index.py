@@ -1,29 +1,35 @@
 """The memory of LlamaIndex's agents and chat engines.
 
 memory = ContextStoreMemory("chat-42", Store(), budget=100_000)
+agent = ContextStoreAgent(llm=llm, system_prompt=instructions, tools=tools)
 response = await agent.run("Where is my order?", memory=memory)
 """
 
+import asyncio
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import EllipsisType
 from typing import Any
 
+from llama_index.core.agent.workflow import FunctionAgent  # type: ignore[import-not-found]
 from llama_index.core.base.llms.types import (  # type: ignore[import-not-found]
     ChatMessage,
     ContentBlock,
     ImageBlock,
     TextBlock,
+    ThinkingBlock,
     ToolCallBlock,
 )
 from llama_index.core.memory import BaseMemory  # type: ignore[import-not-found]
 from pydantic import PrivateAttr, TypeAdapter
 
 from contextstore.core.errors import NotFound
-from contextstore.core.messages import encode
+from contextstore.core.messages import encode, with_usage
+from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import with_notes
-from contextstore.frameworks.foreign import are_foreign, from_openai, to_call_part
+from contextstore.frameworks.call_settings import ModelCall, counts_call, has_stale_thinking
+from contextstore.frameworks.foreign import are_foreign, conversation, from_openai, to_call_part
 from contextstore.policies import Policy
 from contextstore.store import Context, Store
 
@@ -31,6 +37,8 @@ OTHER = "llamaindex"
 """The type of parts that only LlamaIndex knows."""
 TYPES = {"text", "tool_call", "tool_result", "image_url", OTHER}
 KEPT = "additional_kwargs"
+USAGE = "contextstore_usage"
+"""The key in `additional_kwargs` that carries the usage of an answer until it is stored."""
 _BLOCK_TEXT = re.compile(
     r"<recalled>\n[^\n]*\n\d.*\n</recalled>"
     r"|\[Values from earlier messages, for reference]\n.+",
@@ -43,17 +51,21 @@ class ContextStoreMemory(BaseMemory):
     """One conversation. An agent gets its window, which fits the budget and keeps each tool call
     with its result. `set` begins a new branch; the history keeps all messages.
 
+    Use it with `ContextStoreAgent`. Other agents and chat engines do not show a memory their
+    instructions, their tools or the tool results of the current run, so these are not counted.
+
     Args:
         chat_id: The id of the context.
         store: The client.
         budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window.
+        model: The model that gets the window. `ContextStoreAgent` names its own by default.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of the context, such as the user by whom `erase` finds it.
         retention: Time without a write after which a context is purged, such as `30d`.
     """
 
     _chat: Context = PrivateAttr()
+    _model: str | None = PrivateAttr()
 
     def __init__(
         self,
@@ -67,6 +79,7 @@ class ContextStoreMemory(BaseMemory):
         retention: str | EllipsisType | None = ...,
     ) -> None:
         super().__init__()
+        self._model = model
         self._chat = store.context(
             chat_id,
             budget=budget,
@@ -82,13 +95,9 @@ class ContextStoreMemory(BaseMemory):
 
     def get(self, input: str | None = None, **kwargs: Any) -> list[ChatMessage]:
         try:
-            messages = with_notes(self._chat.window("parts", explain=True))
-            if are_foreign(messages, TYPES):
-                window = self._chat.window("openai", cache_marks=False)
-                messages = [from_openai(each) for each in window.messages]
+            return self._messages_in(self._chat.window("parts", explain=True))
         except NotFound:
             return []
-        return [_message_in(each) for each in messages]
 
     def get_all(self) -> list[ChatMessage]:
         return self.get()
@@ -116,6 +125,65 @@ class ContextStoreMemory(BaseMemory):
         """Erase the conversation for good."""
         self._chat.delete(purge=True)
 
+    def _fit_to(self, call: ModelCall) -> list[ChatMessage] | None:
+        """Fit the window to a call of the model. Returns its messages if they have changed."""
+        call = {**call, "model": self._model or call["model"]}
+        window = self._chat.window("parts", explain=True)
+        if counts_call(window, call):
+            return None
+        before = self._messages_in(window)
+        self._chat.update(**call)
+        after = self.get()
+        return None if after == before else after
+
+    def _messages_in(self, window: Window) -> list[ChatMessage]:
+        stored = with_notes(window)
+        if are_foreign(stored, TYPES):
+            converted = self._chat.window("openai", cache_marks=False)
+            return [_message_in(from_openai(each)) for each in conversation(converted, window)]
+        messages = [_message_in(each) for each in stored]
+        for message, each in zip(messages, stored, strict=True):
+            if has_stale_thinking(window, each["seq"]):
+                message.blocks = [b for b in message.blocks if not isinstance(b, ThinkingBlock)]
+        return messages
+
+
+class ContextStoreAgent(FunctionAgent):
+    """A `FunctionAgent` whose every call of the model fits the budget of its `ContextStoreMemory`.
+
+    `FunctionAgent` keeps the tool calls of a run out of its memory until the run ends. This agent
+    stores each step with its usage, and has the window count its system prompt and tools. It takes
+    the same arguments, and raises `TypeError` if it is run with another memory.
+    """
+
+    async def take_step(
+        self, ctx: Any, llm_input: list[ChatMessage], tools: Sequence[Any], memory: BaseMemory
+    ) -> Any:
+        if not isinstance(memory, ContextStoreMemory):
+            raise TypeError("Run a ContextStoreAgent with memory=ContextStoreMemory(...).")
+        definitions = [each.metadata.to_openai_tool(skip_length_check=True) for each in tools]
+        call: ModelCall = {
+            "model": self.llm.metadata.model_name,
+            "instructions": self.system_prompt or "",
+            "tools": json.loads(encode(definitions)),
+        }
+        if (window := await asyncio.to_thread(memory._fit_to, call)) is not None:
+            llm_input = [llm_input[0], *window] if self.system_prompt else window
+        output = await super().take_step(ctx, llm_input, tools, memory)
+        if isinstance(output.raw, dict) and output.raw.get("usage"):
+            *earlier, answer = await ctx.store.get(self.scratchpad_key)
+            fields = {**answer.additional_kwargs, USAGE: output.raw["usage"]}
+            answer = answer.model_copy(update={"additional_kwargs": fields})
+            await ctx.store.set(self.scratchpad_key, [*earlier, answer])
+        return output
+
+    async def handle_tool_call_results(
+        self, ctx: Any, results: list[Any], memory: BaseMemory
+    ) -> None:
+        await super().handle_tool_call_results(ctx, results, memory)
+        await memory.aput_messages(await ctx.store.get(self.scratchpad_key))
+        await ctx.store.set(self.scratchpad_key, [])
+
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
     """Recalled blocks and the list of identifiers belong to a window, not to the history."""
@@ -130,6 +198,7 @@ def _stored(message: ChatMessage) -> dict[str, Any]:
     """The message with parts that the server, and every other SDK, understands."""
     others = dict(message.additional_kwargs)
     call_id = others.pop("tool_call_id", None)
+    usage = others.pop(USAGE, None)
     role = message.role.value
     if role == "tool" and call_id is not None:
         parts = [{"type": "tool_result", "tool_call_id": call_id, "output": message.content or ""}]
@@ -141,11 +210,12 @@ def _stored(message: ChatMessage) -> dict[str, Any]:
             parts += map(to_call_part, json.loads(encode(others.pop("tool_calls", None) or [])))
     kept = json.loads(encode(others))
     metadata = {KEPT: kept} if kept else {}
-    return {
+    stored = {
         "role": "assistant" if role in ("model", "chatbot") else role,
         "parts": parts or [{"type": "text", "text": ""}],
         "metadata": metadata,
     }
+    return with_usage(stored, usage)
 
 
 def _to_part(block: Any) -> dict[str, Any]:
