@@ -50,6 +50,14 @@ def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
     ]
 
 
+def tool_definitions(tools: Any) -> Any:
+    """Replace the OpenAI Agents SDK's tool objects in a list by their definitions. They are
+    dataclasses, so `to_json` would try to encode all their attributes."""
+    if not isinstance(tools, list | tuple):
+        return tools
+    return [_agents_tool(each) if _is_from("agents", each) else each for each in tools]
+
+
 def to_json(value: Any, field: str) -> bytes:
     """Encode a value as JSON, including any SDK objects inside it.
 
@@ -79,6 +87,12 @@ def _messages_in(element: Any, field: str) -> Iterator[Any]:
         for each in element:
             yield from _messages_in(each, field)
         return
+    if _is_from("pydantic_ai", element):
+        raise InvalidInputError(
+            f"{field} is a message of Pydantic AI. Give its agent the capability WindowCapability"
+            " from context_windows.frameworks.pydantic_ai, which calls fit for you.",
+            field=field,
+        )
     try:
         value = element if isinstance(element, dict) else _encodable(element)
     except TypeError:
@@ -180,5 +194,47 @@ def _tool(name: str, description: str | None, schema: Any) -> dict[str, Any]:
     function = {"name": name, "description": description or "", "parameters": parameters}
     return {"type": "function", "function": function}
 
+
+def _is_from(package: str, value: Any) -> bool:
+    """Whether a value's class, or one of its base classes, is defined in this package."""
+    return any(each.__module__.startswith(f"{package}.") for each in type(value).__mro__)
+
+
+def _agents_tool(tool: Any) -> dict[str, Any]:
+    """Return the Responses API's definition for a tool or a handoff of the OpenAI Agents SDK.
+    Raises `InvalidInputError` for any other object of that SDK."""
+    if hasattr(tool, "on_invoke_handoff"):
+        fields = {"name": tool.tool_name, "description": tool.tool_description}
+        fields |= {"parameters": tool.input_json_schema, "strict": tool.strict_json_schema}
+        return {"type": "function", **fields}
+    if hasattr(tool, "params_json_schema"):
+        fields = {"type": "function", "name": tool.name, "description": tool.description}
+        fields |= {"parameters": tool.params_json_schema, "strict": tool.strict_json_schema}
+        if getattr(tool, "defer_loading", False):
+            fields["defer_loading"] = True
+        if namespace := getattr(tool, "_tool_namespace", None):
+            description = tool._tool_namespace_description or ""
+            group = {"type": "namespace", "name": namespace, "description": description}
+            return {**group, "tools": [fields]}
+        return fields
+    if hasattr(tool, "tool_config"):
+        return dict(tool.tool_config)
+    if not any(each.__name__.endswith("Tool") for each in type(tool).__mro__):
+        raise InvalidInputError(
+            f"tools has an object of type {type(tool).__name__}, which is no tool. For an agent,"
+            " give handoff(agent) or agent.as_tool(...).",
+            field="tools",
+        )
+    given = {name: getattr(tool, name, None) for name in _HOSTED_TOOL_FIELDS}
+    kind = "computer" if hasattr(tool, "computer") else getattr(tool, "type", tool.name)
+    return {"type": kind, **{name: value for name, value in given.items() if value is not None}}
+
+
+_HOSTED_TOOL_FIELDS = (
+    *("vector_store_ids", "max_num_results", "ranking_options", "filters", "user_location"),
+    *("search_context_size", "external_web_access", "search_content_types", "image_settings"),
+    *("environment", "execution", "description", "parameters", "allowed_callers"),
+)
+"""The attributes of the Agents SDK's built-in tools that are also fields of their definitions."""
 
 _encode = msgspec.json.Encoder(enc_hook=_encodable).encode

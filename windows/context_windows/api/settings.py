@@ -10,7 +10,7 @@ import msgspec
 
 from context_windows import tokens
 from context_windows.api.cache import Cache
-from context_windows.api.sdk_objects import to_json
+from context_windows.api.sdk_objects import to_json, tool_definitions
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
@@ -138,6 +138,7 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     Raises `InvalidInputError` or `InvalidPolicyError` for an invalid argument, and
     `BudgetTooSmallError` if the instructions and the tools leave no room for messages.
     """
+    given["tools"] = tool_definitions(given.get("tools"))
     plain = {name: msgspec.json.decode(to_json(value, name)) for name, value in given.items()}
     try:
         arguments = msgspec.convert(plain, Arguments)
