@@ -1,0 +1,80 @@
+"""Fits messages in the format `parts`, for frameworks whose messages no other format can hold.
+
+Each message of such a window has its sequence number, so a middleware can find the framework's own
+object again. The format applies none of the providers' rules, so this module adds the two rules
+that the frameworks do not apply either.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Unpack
+
+from context_windows import FitOptions, FittedWindow, ModelProfile, Omission, fit, model_profile
+from context_windows.frameworks import MiddlewareOptions
+
+Json = dict[str, Any]
+
+_MEDIA_TYPES = ("file", "input_image", "input_file")
+_MEDIA_NOTE = "[file left out]"
+
+
+def check_options(options: MiddlewareOptions) -> None:
+    """Raise the error that `fit` would raise for these options, or `TypeError` for an unknown
+    name."""
+    if unknown := sorted(options.keys() - MiddlewareOptions.__optional_keys__):
+        raise TypeError(f"The middleware has no option {unknown[0]!r}.")
+    fit([], model="gpt-5.2", warn=False, **options)
+
+
+def profile_of(model: str, options: MiddlewareOptions) -> ModelProfile:
+    """Return the profile that `fit` uses for this model name and these options."""
+    return options.get("model_profile") or model_profile(options.get("model_family") or model)
+
+
+def fit_parts(
+    messages: Sequence[Json], *, model: str, **options: Unpack[FitOptions]
+) -> FittedWindow[Any]:
+    """Return the window of `fit` in the format `parts`, without the thinking that Claude would
+    reject, and with a note in place of each file above the model's limits.
+
+    A reasoning part counts as Claude's if it has a `signature`. A message may end up without parts.
+    """
+    window = fit(messages, model=model, format="parts", **options)
+    parts = [part for message in window.messages for part in message["parts"]]
+    if not any("signature" in part or any(_media_in(part)) for part in parts):
+        return window
+    profile = profile_of(model, options)
+    format: Any = profile.default_format
+    options["warn"] = False
+    request = fit(messages, model=model, format=format, **options)
+    by_seq = {message["seq"]: message["parts"] for message in window.messages}
+    for omission in request.omitted:
+        if omission["part"] is None or omission["seq"] is None:
+            continue
+        if _apply(omission, by_seq[omission["seq"]][omission["part"]], profile):
+            window.omitted.append(omission)
+    window.omitted.sort(key=lambda omission: omission["seq"] or 0)
+    for message in window.messages:
+        message["parts"] = [part for part in message["parts"] if part]
+    return window
+
+
+def _apply(omission: Omission, part: Json, profile: ModelProfile) -> bool:
+    """Change the part as the provider's rule demands, and return whether it has changed. A dropped
+    part becomes empty, so that the positions of the other parts remain valid."""
+    is_claudes = "signature" in part and profile.provider == "anthropic"
+    if omission["code"] == "reasoning_dropped" and is_claudes:
+        part.clear()
+        return True
+    if omission["code"] == "media_over_limit" and (file := next(_media_in(part), None)):
+        file.clear()
+        file.update(type="text", text=_MEDIA_NOTE)
+        return True
+    return False
+
+
+def _media_in(part: Json) -> Iterator[Json]:
+    """Yield the part itself if it is a file, or else the files in its tool output."""
+    output = part.get("output")
+    for each in output if isinstance(output, list) else [part]:
+        if isinstance(each, dict) and each.get("type") in _MEDIA_TYPES:
+            yield each

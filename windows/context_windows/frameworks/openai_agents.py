@@ -1,0 +1,227 @@
+"""An input filter that gives an agent of the OpenAI Agents SDK the window of `fit`.
+
+config = RunConfig(call_model_input_filter=WindowFilter(budget=32_000))
+await Runner.run(agent, question, session=session, run_config=config)
+"""
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
+from typing import Any, Unpack
+
+from agents import (
+    Agent,
+    AgentOutputSchema,
+    AgentOutputSchemaBase,
+    FunctionTool,
+    Handoff,
+    RunContextWrapper,
+    UserError,
+    handoff,
+)
+from agents.models import get_default_model
+from agents.run import CallModelData, ModelInputData
+from agents.tool_context import ToolContext
+from anyio import to_thread
+
+from context_windows import FittedWindow, HistoryTools, fit
+from context_windows.frameworks import MiddlewareOptions
+from context_windows.frameworks._parts import Json, check_options, fit_parts, profile_of
+
+_CHAT_ID = "__fake_id__"
+"""The id that the SDK gives to all items from APIs other than OpenAI's Responses API."""
+
+_BREAKPOINT = "prompt_cache_breakpoint"
+"""The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
+
+_history: ContextVar[Sequence[Json]] = ContextVar("history", default=())
+"""The whole input of the model call whose tools are running. The SDK does not give it to tools."""
+
+
+class WindowFilter:
+    """Fits the input into a token budget before every call of the model.
+
+    The model, the instructions, the tools, the handoffs and the output schema are taken from the
+    agent that makes the call. The session and the run's result stay whole, and one instance can
+    serve many conversations at once.
+
+    Args:
+        model: The model, if the `RunConfig` overrides the agent's. The SDK does not show that to a
+            filter.
+        on_window: Is called with each window.
+        options: The arguments of `fit`, such as `budget` and `policy`.
+    """
+
+    def __init__(
+        self,
+        *,
+        model: str | None = None,
+        on_window: Callable[[FittedWindow[Any]], object] | None = None,
+        **options: Unpack[MiddlewareOptions],
+    ) -> None:
+        if "history_tools" in options:
+            raise TypeError(
+                "The Agents SDK lets no filter add tools. Give them to the agent instead:"
+                " Agent(tools=[*tools, *window_filter.history_tools])."
+            )
+        check_options(options)
+        self._model = model
+        self._options = options
+        self._on_window = on_window
+        self.history_tools = [self._tool(**each["function"]) for each in HistoryTools.definitions()]
+        """The tools `search_history` and `read_message`, with which the model can read what the
+        window leaves out. Add them to the agent's `tools`."""
+
+    async def __call__(self, call: CallModelData[Any]) -> ModelInputData:
+        """Return the window of one call's input."""
+        messages = [_message_for_fit(item) for item in call.model_data.input]
+        _history.set(messages)
+        tools = await _tools(call.agent, call.context)
+        window, fitted = await to_thread.run_sync(self._fit, call, messages, tools)
+        if self._on_window:
+            self._on_window(window)
+        return fitted
+
+    def _fit(
+        self, call: CallModelData[Any], messages: list[Json], tools: list[Any]
+    ) -> tuple[FittedWindow[Any], ModelInputData]:
+        items, instructions = call.model_data.input, call.model_data.instructions
+        model = self._model or _model_name(call.agent.model)
+        arguments: Json = {"model": model, "instructions": instructions, "tools": tools}
+        window: FittedWindow[Any]
+        if _is_from_chat_model(items):
+            # The format of the Responses API has no place for other providers' signatures.
+            window = fit_parts(messages, **arguments, **self._options)
+            fitted = ModelInputData(list(_restored(items, window)), instructions)
+        else:
+            window = fit(messages, format="openai-responses", **arguments, **self._options)
+            fitted = ModelInputData(window.messages, window.request.get("instructions"))
+        kind = profile_of(model, self._options).caching.breakpoints
+        takes_breakpoints = kind == "openai" or (kind == "anthropic" and "litellm/" in model)
+        if takes_breakpoints and self._options.get("cache_marks", True):
+            fitted = _with_breakpoints(fitted, in_conversation=kind == "anthropic")
+        return window, fitted
+
+    def _tool(self, name: str, description: str, parameters: Json) -> FunctionTool:
+        async def run(context: ToolContext[Any], arguments: str) -> str:
+            # Without this filter, the history could be that of an earlier run in the same task.
+            if getattr(context.run_config, "call_model_input_filter", None) is not self:
+                raise UserError(f"{name} needs its WindowFilter as the call_model_input_filter.")
+            return await to_thread.run_sync(HistoryTools(_history.get()).call, name, arguments)
+
+        return FunctionTool(name, description, parameters, run, strict_json_schema=False)
+
+
+def _model_name(model: Any) -> str:
+    if model is None or isinstance(model, str):
+        return str(model or get_default_model())
+    name = str(getattr(model, "model", type(model).__name__))
+    is_litellm = any(base.__name__ == "LitellmModel" for base in type(model).__mro__)
+    return f"litellm/{name}" if is_litellm else name
+
+
+async def _tools(agent: Agent[Any], context: Any) -> list[Any]:
+    """The agent's tools, handoffs and output schema, as `fit` takes them."""
+    tools = await agent.get_all_tools(RunContextWrapper(context))
+    handoffs = [each if isinstance(each, Handoff) else handoff(each) for each in agent.handoffs]
+    # Of the tools with one name, the SDK sends the last. Hosted tools may share a name.
+    by_name = {_tool_key(each): each for each in (*tools, *handoffs)}
+    output = agent.output_type
+    if output not in (None, str) and not isinstance(output, AgentOutputSchemaBase):
+        output = AgentOutputSchema(output)
+    if output in (None, str) or output.is_plain_text():
+        return [*by_name.values()]
+    schema = {"type": "function", "name": "output_schema", "parameters": output.json_schema()}
+    return [*by_name.values(), schema]
+
+
+def _tool_key(tool: Any) -> object:
+    if isinstance(tool, Handoff):
+        return tool.tool_name
+    return tool.qualified_name if isinstance(tool, FunctionTool) else id(tool)
+
+
+def _is_from_chat_model(items: Sequence[Json]) -> bool:
+    """Whether the newest answer came from another API than OpenAI's Responses API."""
+    answers = (item for item in reversed(items) if item.get("id") and not _is_input(item))
+    return bool(next(answers, {}).get("id") == _CHAT_ID)
+
+
+def _is_input(item: Json) -> bool:
+    """Whether an item was written by the app or by a tool, and not by the model."""
+    is_result = str(item.get("type")).endswith("_output")
+    return is_result or item.get("role") not in (None, "assistant")
+
+
+def _message_for_fit(item: Json) -> Json:
+    if thinking := (item.get("provider_data") or {}).get("thinking_blocks"):
+        return {"role": "assistant", "parts": [_thinking_part(block) for block in thinking]}
+    return {name: value for name, value in item.items() if name != "provider_data"}
+
+
+def _thinking_part(block: Json) -> Json:
+    signature = block.get("signature") or block.get("data") or ""
+    return {"type": "reasoning", "text": block.get("thinking") or "", "signature": signature}
+
+
+def _restored(items: Sequence[Json], window: FittedWindow[Any]) -> Iterator[Json]:
+    """Convert a window in the format `parts` to items. An unchanged item is the same object."""
+    # The window does not report the results that it compresses, so those are compared instead.
+    changed = {omission["seq"] for omission in window.omitted}
+    for message in window.messages:
+        seq, parts = message["seq"], message["parts"]
+        item = items[seq - 1] if seq else {}
+        if item.get("type") == "function_call_output":
+            output = parts[0]["output"]
+            output = _blocks(output, "input_text") if isinstance(output, list) else output
+            yield item if output == item["output"] else {**item, "output": output}
+        elif item and seq not in changed:
+            yield item
+        elif parts and item.get("type") != "reasoning":  # Its signature is for the whole text.
+            yield _changed_item(item, message["role"], parts)
+
+
+def _changed_item(item: Json, role: str, parts: list[Json]) -> Json:
+    first = parts[0]
+    if first["type"] == "tool_call":
+        return {**item, "arguments": json.dumps(first["input"], ensure_ascii=False)}
+    if first["type"] == "tool_result":
+        call_id = first["tool_call_id"]
+        return {"type": "function_call_output", "call_id": call_id, "output": first["output"]}
+    is_answer = role == "assistant" and isinstance(item.get("content"), list)
+    content = _blocks(parts, "output_text" if is_answer else "input_text")
+    return {**item, "role": role, "content": content}
+
+
+def _blocks(parts: list[Json], text_type: str) -> list[Json]:
+    return [{**part, "type": text_type} if part["type"] == "text" else part for part in parts]
+
+
+def _with_breakpoints(fitted: ModelInputData, *, in_conversation: bool) -> ModelInputData:
+    """Add a cache breakpoint after the instructions, unless the input already has breakpoints.
+
+    With `in_conversation`, also add one at the end, and one at the end of the previous request.
+    Claude looks only 20 blocks back for that prefix, which parallel calls can exceed.
+    """
+    items = list(fitted.input)
+    if any(_BREAKPOINT in block for item in items for block in _input_blocks(item)):
+        return fitted
+    positions = []
+    if fitted.instructions:  # Only an item can have a breakpoint.
+        items.insert(0, {"role": "system", "content": fitted.instructions})
+        positions.append(0)
+    if in_conversation:
+        is_input = [*map(_is_input, items), False]
+        positions += [at for at in range(len(items)) if is_input[at] and not is_input[at + 1]][-2:]
+    for at in positions:
+        if blocks := _input_blocks(items[at]):
+            blocks = [*blocks[:-1], {**blocks[-1], _BREAKPOINT: {"mode": "explicit"}}]
+            items[at] = {**items[at], "output" if "output" in items[at] else "content": blocks}
+    return ModelInputData(items, None)
+
+
+def _input_blocks(item: Json) -> list[Json]:
+    content = item.get("output") or item.get("content")
+    if content and isinstance(content, str):
+        return [{"type": "input_text", "text": content}]
+    return content if isinstance(content, list) else []
