@@ -35,12 +35,12 @@ class ScriptedOpenAI:
         self._random = random.Random(seed)
         self._steps = steps
 
-    async def tokens(self, store: AsyncStore) -> list[int]:
+    async def tokens(self, store: AsyncStore, model: str | None = None) -> list[int]:
         """The size of each input, as the store counts it. Reasoning is left out: its cost depends
         on the shape in which a framework keeps it."""
         sizes = []
         for messages in self.inputs:
-            chat = store.context(uuid.uuid4().hex, budget=1_000_000)
+            chat = store.context(uuid.uuid4().hex, budget=1_000_000, model=model)
             said = [each for each in messages if each.get("type") != "reasoning"]
             sizes.append((await chat.append(said)).token_estimate)
         return sizes

@@ -53,7 +53,7 @@ def openai_agents(chat_id: str, store: AsyncStore, budget: int | None) -> Seat:
 
 
 def pydantic_ai(chat_id: str, store: AsyncStore, budget: int | None) -> Seat:
-    history = ContextStoreHistory(chat_id, store, budget=budget)
+    history = ContextStoreHistory(chat_id, store, budget=budget, model="gpt-5.2")
 
     async def add(id: str) -> None:
         def answer(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:

@@ -182,8 +182,8 @@ async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id
     model = Scripted()
     agent = Agent("a", model=model, tools=[weather])
     chat = async_store.context(chat_id)
-    await chat.update(budget=BUDGET, policy=POLICY)
-    session = ContextStoreSession(chat_id, async_store)
+    await chat.update(budget=BUDGET + 200, policy=POLICY)  # The tool counts too.
+    session = ContextStoreSession(chat_id, async_store, model="gpt-5.2")
     config = RunConfig(tracing_disabled=True, call_model_input_filter=session.fit)
     for question in QUESTIONS:
         await Runner.run(agent, question, session=session, run_config=config)

@@ -155,7 +155,7 @@ async def test_the_budget_holds_inside_a_run(
     for question in ("Is it warm?", "And tomorrow?"):
         await Runner.run(build_agent(provider, model), question, **options)
         assert question in str(provider.inputs[-1])
-    assert 1500 < max(await provider.tokens(async_store)) <= 2000
+    assert 1500 < max(await provider.tokens(async_store, "gpt-5.5")) <= 2000
     assert all(f"c{at}-0" in str(provider.inputs[at][-1]) for at in range(1, 13))
 
 
@@ -173,7 +173,7 @@ async def test_what_a_handoff_has_removed_stays_out(async_store: AsyncStore, cha
     await Runner.run(agent, "Is it warm?", session=session, run_config=config, max_turns=20)
     assert "4711" in str(provider.inputs[0]) and "4711" not in str(provider.inputs[1:])
     assert "Is it warm?" in str(provider.inputs[-1])
-    assert max(await provider.tokens(async_store)) <= 2000
+    assert max(await provider.tokens(async_store, "gpt-5.5")) <= 2000
 
 
 async def test_answers_with_equal_words_keep_their_reasoning(
@@ -217,3 +217,24 @@ async def test_a_chat_model_takes_the_items_of_another_writer(
     agent = build_agent(provider, OpenAIChatCompletionsModel)
     await Runner.run(agent, "Sure?", session=session, run_config=build_config(session))
     assert provider.inputs == [[*said, {"role": "user", "content": "Sure?"}]]
+
+
+async def test_each_answer_is_stored_with_its_usage(async_store: AsyncStore, chat_id: str) -> None:
+    session = ContextStoreSession(chat_id, async_store)
+    agent = build_agent(ScriptedOpenAI(steps=2))
+    await Runner.run(agent, "Go on.", session=session, run_config=build_config(session))
+    usage = (await async_store.context(chat_id).info()).usage["gpt-5.5"]
+    assert (usage["input_tokens"], usage["output_tokens"]) == (300, 30)
+
+
+async def test_a_new_session_object_does_not_rewrite_the_window(
+    async_store: AsyncStore, chat_id: str
+) -> None:
+    agent, versions = build_agent(ScriptedOpenAI(steps=1)), []
+    for _ in range(2):
+        session = ContextStoreSession(chat_id, async_store, budget=5000)
+        await Runner.run(agent, "Go on.", session=session, run_config=build_config(session))
+        chat = async_store.context(chat_id)
+        window = (await chat.window("parts", at_version=(await chat.info()).version)).body
+        versions.append(window["rewritten_version"])
+    assert window["tools_tokens"] and versions[0] == versions[1]

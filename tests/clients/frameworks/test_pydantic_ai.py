@@ -97,7 +97,7 @@ async def test_large_photos_come_back_until_the_policy_clears_them(
     )
     agent: Agent[Any, str] = Agent(FunctionModel(answer))
     for _ in range(3):
-        history = ContextStoreHistory(chat_id, async_store)
+        history = ContextStoreHistory(chat_id, async_store, model="gpt-4o")
         loaded = await history.load()
         await agent.run([photo, "What is this?"], message_history=loaded, capabilities=[history])
 
@@ -122,9 +122,9 @@ async def test_the_model_gets_recalled_messages(async_store: AsyncStore, chat_id
 
     agent: Agent[Any, str] = Agent(FunctionModel(answer), tools=[weather])
     chat = async_store.context(chat_id)
-    await chat.update(budget=BUDGET, policy=POLICY)
+    await chat.update(budget=BUDGET + 200, policy=POLICY)  # The tool counts too.
     for question in QUESTIONS:
-        history = ContextStoreHistory(chat_id, async_store)
+        history = ContextStoreHistory(chat_id, async_store, model="gpt-5.2")
         await agent.run(question, message_history=await history.load(), capabilities=[history])
 
     check_recalled(inputs[-2:-1], [message async for message in chat.history()])

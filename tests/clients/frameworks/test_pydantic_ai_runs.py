@@ -178,7 +178,7 @@ async def test_the_budget_holds_inside_a_run(
         result = await ask(build_agent(provider, model), history, question)
         assert question in str(provider.inputs[-1])
         assert len(result.new_messages()) == 26
-    assert 1500 < max(await provider.tokens(async_store)) <= 2000
+    assert 1500 < max(await provider.tokens(async_store, "gpt-5.5")) <= 2000
     assert all(f"c{at}-0" in str(provider.inputs[at][-1]) for at in range(1, 13))
 
 
@@ -195,7 +195,7 @@ async def test_what_a_processor_has_removed_stays_out(
     provider = ScriptedOpenAI(steps=12)
     await ask(build_agent(provider, capabilities=[ProcessHistory(without_code)]), history)
     assert "4711" not in str(provider.inputs)
-    assert max(await provider.tokens(async_store)) <= 2000
+    assert max(await provider.tokens(async_store, "gpt-5.5")) <= 2000
 
 
 async def test_a_summary_that_is_written_inside_a_run_reaches_the_model(
@@ -246,4 +246,4 @@ async def test_a_question_above_the_budget_is_shortened_for_the_model(
     history = ContextStoreHistory(chat_id, async_store, budget=2000)
     await ask(build_agent(provider), history, f"Read this: {LONG * 20} Is it warm?")
     assert all("Read this" in str(each) and "Is it warm?" in str(each) for each in provider.inputs)
-    assert max(await provider.tokens(async_store)) <= 2000
+    assert max(await provider.tokens(async_store, "gpt-5.5")) <= 2000

@@ -5,21 +5,38 @@ config = RunConfig(call_model_input_filter=session.fit)
 await Runner.run(agent, "Where is my order?", session=session, run_config=config)
 """
 
-from collections import defaultdict, deque
+import json
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from types import EllipsisType
-from typing import Any
+from typing import Any, TypeAlias
+from weakref import WeakKeyDictionary
 
-from agents import SessionSettings
+from agents import (
+    Agent,
+    AgentOutputSchema,
+    AgentOutputSchemaBase,
+    FunctionTool,
+    Handoff,
+    RunContextWrapper,
+    SessionSettings,
+    handoff,
+)
+from agents.models import get_default_model
 from agents.run import CallModelData, ModelInputData
 
-from contextstore.async_store import AsyncStore
+from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
-from contextstore.core.messages import is_compressed, is_list, is_recalled
+from contextstore.core.messages import is_compressed, is_list, is_recalled, with_usage
 from contextstore.core.responses import Window
-from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs, with_notes
+from contextstore.frameworks.blanks import blank_seqs, with_notes
+from contextstore.frameworks.model_calls import (
+    CalledContext,
+    function_definition,
+    with_stale_thinking,
+)
 from contextstore.policies import Policy
 
 FORMAT = "openai-responses"
@@ -30,6 +47,11 @@ AGAIN = "~again~"
 """Joins the id of an item and a random key. Ids of items may repeat; those of messages may not."""
 PLAIN_MEMBERS = ("type", "role", "content", "phase")
 """The SDK's converter for Chat Completions refuses a simple message with any other member."""
+BREAKPOINT = "prompt_cache_breakpoint"
+"""The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
+
+Run: TypeAlias = RunContextWrapper[Any] | None
+"""The run that uses the session. The SDK passes it only if all four methods take a `wrapper`."""
 
 
 class ContextStoreSession:
@@ -43,7 +65,8 @@ class ContextStoreSession:
         session_id: The id of the context.
         store: The client.
         budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window.
+        model: The model that gets the window; by default the model of the agent that calls. Give it
+            if the `RunConfig` overrides that model.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of the context, such as the user by whom `erase` finds it.
         retention: Time without a write after which a context is purged, such as `30d`.
@@ -66,7 +89,8 @@ class ContextStoreSession:
     ) -> None:
         self.session_id = session_id
         self.session_settings = SessionSettings().resolve(session_settings)
-        self._chat = store.context(
+        self._context = CalledContext(
+            store,
             session_id,
             budget=budget,
             model=model,
@@ -74,15 +98,24 @@ class ContextStoreSession:
             metadata=metadata,
             retention=retention,
         )
+        self._chat = self._context.plain
+        self._model = model
+        self._window: Window | None = None
+        """The window of the latest call of the model."""
+        self._requests_seen: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
+        """For each run, the number of its requests at the time of its last read or write."""
 
-    async def get_items(self, limit: int | None = None) -> list[Any]:
+    async def get_items(self, limit: int | None = None, *, wrapper: Run = None) -> list[Any]:
         """The items for the model; with a `limit`, the newest ones, in order. A negative limit is
         none, as in `SQLiteSession`."""
+        if wrapper is not None and wrapper not in self._requests_seen:
+            self._new_usage(wrapper)
         if limit is None and self.session_settings is not None:
             limit = self.session_settings.limit
         try:
             if limit is None or limit < 0:
-                return await self._shown(await self._chat.window("parts", explain=True))
+                chat = await self._context.latest()
+                return await self._shown(chat, await chat.window("parts", explain=True))
         except NotFound:
             return []
         items: list[Any] = []
@@ -97,10 +130,14 @@ class ContextStoreSession:
                 break
         return items[-limit:]
 
-    async def add_items(self, items: list[Any]) -> None:
+    async def add_items(self, items: list[Any], *, wrapper: Run = None) -> None:
         """Append items, all or none. An item that the session has already is appended again."""
         if not items:
             return
+        chat, window, items = await self._context.latest(), None, list(items)
+        answers = [at for at, item in enumerate(items) if not _is_input(item)]
+        if (usage := self._new_usage(wrapper)) and answers:
+            items[answers[-1]], window = with_usage(items[answers[-1]], usage), self._window
         ids = [item.get("id") for item in items]
         taken = {NO_ID, *(id for index, id in enumerate(ids) if id and id in ids[:index])}
         while True:
@@ -112,14 +149,14 @@ class ContextStoreSession:
                 for id, item in zip(ids, items, strict=True)
             ]
             try:
-                if (await self._chat.append(stored, format=FORMAT)).seq > last_seq:
+                if (await chat.append(stored, format=FORMAT, window=window)).seq > last_seq:
                     return
             except Conflict as error:
                 if error.code != "idempotency_conflict" or not new:
                     raise
             taken |= new
 
-    async def pop_item(self) -> Any | None:
+    async def pop_item(self, *, wrapper: Run = None) -> Any | None:
         """Take the newest item from the conversation, and return it. Each item is popped once."""
         while True:
             try:
@@ -137,42 +174,72 @@ class ContextStoreSession:
             if items:  # An erased message has none.
                 return items[-1]
 
-    async def clear_session(self) -> None:
+    async def clear_session(self, *, wrapper: Run = None) -> None:
         """Erase the conversation for good."""
         await self._chat.delete(purge=True)
+        self._window = None
 
     async def fit(self, call: CallModelData[Any]) -> ModelInputData:
-        """Keep the budget inside a run: `RunConfig(call_model_input_filter=session.fit)`. The SDK
-        reads its session once, and then adds each call and result to the model's input.
+        """Give every model call its window: `RunConfig(call_model_input_filter=session.fit)`.
 
-        Items that the app has taken from the input, as with the filter of a handoff, stay out."""
-        given: list[Any] = call.model_data.input
+        The SDK reads its session only once, and then adds each call and result to the input. The
+        agent's instructions and tools count against the budget, and Claude gets cache breakpoints.
+        Items that the app has removed from the input, as with the filter of a handoff, stay out.
+        """
+        model, instructions = _model_name(call.agent.model), call.model_data.instructions
+        chat = self._context.for_call(model, instructions or "", await _tools(call))
         try:
-            window = await self._chat.window("parts", explain=True)
+            self._window = window = await chat.window("parts", explain=True)
         except NotFound:
             return call.model_data
+        items = await self._in_window(chat, window, call.model_data.input)
+        stale = [
+            _thinking(part)
+            for message in with_stale_thinking(window, self._model or model)
+            for part in message["parts"]
+        ]
+        items = [item for item in items if not (_thinking(item) and _thinking(item) in stale)]
+        fitted = ModelInputData(input=items, instructions=instructions)
+        names = f"{model} {self._model}"
+        return _with_breakpoints(fitted) if "litellm/" in names and "claude" in names else fitted
+
+    def _new_usage(self, run: Run) -> Any:
+        """Return the usage of the run's first request since its last use of the session, if any.
+        Later requests are those of agents that ran as tools."""
+        if run is None:
+            return None
+        requests = run.usage.request_usage_entries
+        new = requests[self._requests_seen.get(run, len(requests)) :]
+        self._requests_seen[run] = len(requests)
+        return new[0] if new else None
+
+    async def _in_window(self, chat: AsyncContext, window: Window, given: list[Any]) -> list[Any]:
+        """Return the input of a call as the window has it."""
         if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
-            return call.model_data
-        items = await self._shown(window)
+            return given
+        items = await self._shown(chat, window)
         known = {_key(item): item for item in given}
         summaries = {_key(each) for _, each in _summaries(window)}
         keys = [_key(item) for item in items]
         if keys and all(key in known or key in summaries for key in keys):
             saved = max((at for at, item in enumerate(given) if _key(item) == keys[-1]), default=-1)
             unsaved = given[saved + 1 :] if saved >= 0 else []
-            fitted = [
+            return [
                 _merged(known[key], item) if "call_id" in item else item
                 for key, item in zip(keys, items, strict=True)
             ] + unsaved
-        else:
-            fitted = list(_kept(given, items))
-        return ModelInputData(input=fitted, instructions=call.model_data.instructions)
+        return list(_kept(given, items))
 
-    async def _shown(self, window: Window) -> list[Any]:
+    async def _shown(self, chat: AsyncContext, window: Window) -> list[Any]:
         """The items of a window with an explanation."""
         if not _are_originals(window):
-            converted = (await self._chat.window(FORMAT, cache_marks=False)).messages
-            return [_for_the_sdk(item) for item in _with_own_answers(converted, window)]
+            if _suits_a_chat_model(window):
+                originals = await self._by_seq(
+                    each["seq"] for each in window.messages if each["seq"]
+                )
+                return list(_restored(window, originals))
+            converted = (await chat.window(FORMAT, cache_marks=False)).messages
+            return [_for_the_sdk(item) for item in converted]
         # The SDK has its own rules for blank items, such as a result without a call.
         seqs = {each["seq"] for each in window.messages if each["seq"]} | set(blank_seqs(window))
         items: list[Any] = []
@@ -184,18 +251,87 @@ class ContextStoreSession:
 
     async def _items(self, seqs: Iterable[int]) -> list[Any]:
         """The items of these messages as they came."""
-        items: list[Any] = []
-        wanted = sorted(seqs)
+        return [item for items in (await self._by_seq(seqs)).values() for item in items]
+
+    async def _by_seq(self, seqs: Iterable[int]) -> dict[int, list[Any]]:
+        """The same items by sequence number. Another SDK's message may be several items."""
+        items: defaultdict[int, list[Any]] = defaultdict(list)
+        wanted = sorted(set(seqs))
         while wanted:
             first = wanted[0]
             near = {seq for seq in wanted[:PAGE] if seq < first + PAGE}
             limit = max(near) - first + 1
             page = await self._chat.page(after_seq=first - 1, limit=limit, format=FORMAT)
-            items += [
-                item for item, seq in zip(page.messages, page.seqs, strict=True) if seq in near
-            ]
+            for item, seq in zip(page.messages, page.seqs, strict=True):
+                if seq in near:
+                    items[seq].append(_for_the_sdk(item))
             del wanted[: len(near)]
-        return [_for_the_sdk(item) for item in items]
+        return items
+
+
+def _model_name(model: Any) -> str:
+    if model is None or isinstance(model, str):
+        return str(model or get_default_model())
+    name = str(getattr(model, "model", type(model).__name__))
+    is_litellm = any(base.__name__ == "LitellmModel" for base in type(model).__mro__)
+    return f"litellm/{name}" if is_litellm else name
+
+
+async def _tools(call: CallModelData[Any]) -> list[Any]:
+    """The definitions of the agent's tools, handoffs and output schema. A hosted tool is left out,
+    because its configuration may contain credentials."""
+    agent: Agent[Any] = call.agent
+    tools = {
+        tool.qualified_name: (tool.description, tool.params_json_schema)
+        for tool in await agent.get_all_tools(RunContextWrapper(call.context))
+        if isinstance(tool, FunctionTool) and not tool.defer_loading
+    }
+    for each in agent.handoffs:
+        target = each if isinstance(each, Handoff) else handoff(each)
+        tools[target.tool_name] = target.tool_description, target.input_json_schema
+    if (output := agent.output_type) not in (None, str):
+        output = output if isinstance(output, AgentOutputSchemaBase) else AgentOutputSchema(output)
+        if not output.is_plain_text():
+            tools["output_schema"] = "", output.json_schema()
+    return [function_definition(name, *fields) for name, fields in tools.items()]
+
+
+def _thinking(item: Mapping[str, Any]) -> Any:
+    """Claude's signed thinking in a reasoning item; None for any other item."""
+    return (item.get("provider_data") or {}).get("thinking_blocks")
+
+
+def _is_input(item: Mapping[str, Any]) -> bool:
+    """Whether an item was written by the app or by a tool, and not by the model."""
+    is_result = str(item.get("type")).endswith("_output")
+    return is_result or item.get("role") not in (None, "assistant")
+
+
+def _with_breakpoints(fitted: ModelInputData) -> ModelInputData:
+    """Add cache breakpoints after the instructions, at the end, and at the end of the previous
+    request, unless the input already has some. Claude looks only 20 blocks back for that prefix,
+    which parallel calls can exceed."""
+    items = list(fitted.input)
+    if any(BREAKPOINT in block for item in items for block in _input_blocks(item)):
+        return fitted
+    positions = []
+    if fitted.instructions:  # Only an item can have a breakpoint.
+        items.insert(0, {"role": "system", "content": fitted.instructions})
+        positions.append(0)
+    is_input = [*map(_is_input, items), False]
+    positions += [at for at in range(len(items)) if is_input[at] and not is_input[at + 1]][-2:]
+    for at in positions:
+        if blocks := _input_blocks(items[at]):
+            blocks = [*blocks[:-1], {**blocks[-1], BREAKPOINT: {"mode": "explicit"}}]
+            items[at] = {**items[at], "output" if "output" in items[at] else "content": blocks}
+    return ModelInputData(input=items, instructions=None)
+
+
+def _input_blocks(item: Mapping[str, Any]) -> list[Any]:
+    content = item.get("output") or item.get("content")
+    if content and isinstance(content, str):
+        return [{"type": "input_text", "text": content}]
+    return content if isinstance(content, list) else []
 
 
 _CHANGED = ("shortened", "cleared", "partial", "skipped")
@@ -264,37 +400,62 @@ def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
     return found
 
 
-def _with_own_answers(items: list[Any], window: Window) -> Iterator[Any]:
-    """The server's items for OpenAI's Responses, with the answers of other APIs as the SDK wrote
-    them: text as a list, which it joins with the calls after it, and reasoning without a signature,
-    which models such as DeepSeek need back. The SDK drops that reasoning after another answer, so
-    an erased question gets a note. `window` has the format `parts`."""
-    # What precedes each answer, by the id of its call or by its text.
-    before: defaultdict[Any, deque[list[Any]]] = defaultdict(deque)
-    waiting: list[Any] = []
+def _changed_seqs(window: Window) -> set[int]:
+    """The sequence numbers of the messages that a window has shortened, cleared or compressed."""
+    return {
+        seq
+        for each in window.explanation
+        if each["state"] in _CHANGED or is_compressed(each)
+        for seq in range(each["from_seq"], each["to_seq"] + 1)
+    }
+
+
+def _suits_a_chat_model(window: Window) -> bool:
+    """Whether the newest answer came from another API than OpenAI's Responses, and `_restored` can
+    convert the window. The server's conversion would drop the reasoning of such a model."""
+    changed = _changed_seqs(window)
+    newest_id = ""
+    for message in window.messages:
+        is_item = message.get("source", {}).get("format") == FORMAT
+        if is_item and message["role"] == "assistant":
+            newest_id = message.get("id") or newest_id
+        is_added = message["seq"] is None and not message["metadata"].get("marker")
+        if (is_added and not _is_text(message)) or (message["seq"] in changed and not is_item):
+            return False
+    return newest_id.startswith(NO_ID)
+
+
+def _restored(window: Window, originals: dict[int, list[Any]]) -> Iterator[Any]:
+    """Convert a window in the format `parts` to items, by changing the originals as little as
+    possible. The SDK drops reasoning after another answer, so an erased question gets a note."""
+    changed = _changed_seqs(window)
     for message in with_notes(window):
-        part = message["parts"][0] if message["parts"] else {}
-        if message["seq"] is None and part.get("text") == ERASED_TEXT:
-            waiting = [{"role": "user", "content": ERASED_TEXT}]
-        elif message["role"] != "assistant" or not message.get("id", "").startswith(NO_ID):
-            waiting = []
-        elif part.get("type") == "reasoning":
-            waiting = [] if part.get("encrypted_content") else [*waiting, part]
-        else:
-            before[part.get("tool_call_id") or part.get("text")].append(waiting)
-            waiting = []
-    for item in items:
-        name = item.get("call_id") if item.get("type") == "function_call" else None
-        if item.get("type") == "reasoning" and item.get("id", "").startswith(NO_ID):
-            if not item.get("encrypted_content"):
-                continue  # It is in `before`.
-        elif "provider_data" in item and isinstance(item.get("content"), str):
-            name = item["content"]
-            content = [{"type": "output_text", "text": name, "annotations": []}]
-            item = {**item, "id": NO_ID, "status": "completed", "content": content}
-        if name and before[name]:
-            yield from before[name].popleft()
-        yield item
+        items, parts = originals.pop(message["seq"], []), message["parts"]
+        if message["seq"] and message["seq"] not in changed:
+            yield from items
+        elif parts and parts[0]["type"] == "tool_result":
+            yield from map(_result_item, parts)
+        elif parts and parts[0]["type"] == "tool_call":
+            yield {**items[0], "arguments": json.dumps(parts[0]["input"], ensure_ascii=False)}
+        elif parts and parts[0]["type"] != "reasoning":  # Its signature is for the whole text.
+            yield _message_item(items[0] if items else {"role": message["role"]}, parts)
+
+
+def _result_item(part: Mapping[str, Any]) -> dict[str, Any]:
+    output = part["output"]
+    output = _blocks(output, "input_text") if isinstance(output, list) else output
+    return {"type": "function_call_output", "call_id": part["tool_call_id"], "output": output}
+
+
+def _message_item(item: dict[str, Any], parts: list[Any]) -> dict[str, Any]:
+    if not isinstance(item.get("content"), list):
+        return {**item, "content": "\n\n".join(part["text"] for part in parts)}
+    text_type = "output_text" if item["role"] == "assistant" else "input_text"
+    return {**item, "content": _blocks(parts, text_type)}
+
+
+def _blocks(parts: list[Any], text_type: str) -> list[Any]:
+    return [{**part, "type": text_type} if part["type"] == "text" else part for part in parts]
 
 
 def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:

@@ -19,8 +19,8 @@ from typing import Any
 from pydantic import TypeAdapter
 from pydantic_ai import RunContext
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
-from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter
-from pydantic_ai.models import ModelRequestContext
+from pydantic_ai.messages import ModelMessage, ModelMessagesTypeAdapter, ThinkingPart
+from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
 from pydantic_ai.run import AgentRunResult
 from pydantic_ai.ui.vercel_ai import VercelAIAdapter
 from pydantic_ai.ui.vercel_ai.request_types import UIMessage
@@ -30,6 +30,11 @@ from contextstore.core.errors import NotFound
 from contextstore.core.messages import JsonObject, is_compressed, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
+from contextstore.frameworks.model_calls import (
+    CalledContext,
+    function_definition,
+    with_stale_thinking,
+)
 from contextstore.policies import Policy
 
 OUTLINE = "data-pydantic-ai"
@@ -56,12 +61,14 @@ class ContextStoreHistory(AbstractCapability[Any]):
 
     As a capability of a run, it stores the new messages before each call of the model and at the
     end. So the budget also holds inside the run, and a run that fails keeps its finished steps.
+    The call's instructions and tools count against the budget. The model setting `cache` is turned
+    on, unless you have set it yourself.
 
     Args:
         conversation_id: The id of the context.
         store: The client.
         budget: Maximum size of the window in tokens; by default what `model` takes.
-        model: The model that gets the window.
+        model: The model that gets the window; by default the model of each call.
         policy: A strategy or a stored policy, as in `Store.context`.
         metadata: Metadata of the context, such as the user by whom `erase` finds it.
         retention: Time without a write after which a context is purged, such as `30d`.
@@ -78,7 +85,8 @@ class ContextStoreHistory(AbstractCapability[Any]):
         metadata: Mapping[str, Any] | None = None,
         retention: str | EllipsisType | None = ...,
     ) -> None:
-        self._chat = store.context(
+        self._context = CalledContext(
+            store,
             conversation_id,
             budget=budget,
             model=model,
@@ -89,15 +97,16 @@ class ContextStoreHistory(AbstractCapability[Any]):
 
     async def load(self) -> list[ModelMessage]:
         """The `message_history` for the next run; none in a new conversation."""
+        chat = await self._context.latest()
         try:
-            stored = await _stored_in(self._chat, await self._chat.window("parts", explain=True))
+            stored = await _stored_in(chat, await chat.window("parts", explain=True))
         except NotFound:
             return []
         is_foreign = any(map(_is_foreign, stored))
-        return await _converted(self._chat) if is_foreign else _to_model_messages(stored)
+        return await _converted(chat) if is_foreign else _to_model_messages(stored)
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractCapability[Any]:
-        return _Run(self._chat)
+        return _Run(self._context)
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="innermost")
@@ -107,12 +116,16 @@ class _Run(AbstractCapability[Any]):
     """The history of one run. It comes after the other capabilities, so it stores what their
     history processors have left, and never brings back what they have removed."""
 
-    def __init__(self, chat: AsyncContext) -> None:
-        self._chat = chat
+    def __init__(self, context: CalledContext) -> None:
+        self._context = context
+        self._chat: AsyncContext | None = None
+        """The context with the settings of this run's latest call."""
+        self._window: Window | None = None
+        """The window of that call."""
         self._known: set[object] = set()
         """The keys of the messages that need not be stored."""
         self._first_version: int | None = None
-        """The version of the window after the first append."""
+        """The version of the window at the first call of the model."""
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="innermost")
@@ -120,32 +133,52 @@ class _Run(AbstractCapability[Any]):
     async def before_run(self, ctx: RunContext[Any]) -> None:
         self._known.update(key for message in ctx.messages for key in _keys(message))
 
-    async def before_model_request(
+    async def prepare_model_request(
         self, ctx: RunContext[Any], request_context: ModelRequestContext
     ) -> ModelRequestContext:
+        # A `FallbackModel` has the names of all its models, and tries the first one first.
+        model = request_context.model.model_name.removeprefix("fallback:").partition(",")[0]
+        parameters = request_context.model_request_parameters
+        chat = self._context.for_call(model, _instructions(parameters), _tools(parameters))
+        self._chat = chat
+        settings = request_context.model_settings or {}
+        if "cache" not in settings and "cache" not in (request_context.model.settings or {}):
+            request_context = replace(request_context, model_settings={**settings, "cache": True})
         own = (each for each in ctx.messages if each.run_id == ctx.run_id)
-        window = await self._save(own, wants_window=True)
-        if self._first_version is None:
-            return request_context
-        window = window or await self._chat.window("parts", explain=True)
-        differs = any(map(is_recalled, window.messages))
-        differs |= any(map(is_compressed, window.explanation))
-        if window.body["rewritten_version"] < self._first_version and not differs:
-            return request_context
-        stored = await _stored_in(self._chat, window)
-        if any(map(_is_foreign, stored)):
-            return replace(request_context, messages=await _converted(self._chat))
-        fitted = self._fitted(request_context.messages, _to_model_messages(stored))
-        return replace(request_context, messages=fitted)
+        window = await self._save(chat, own, wants_window=True)
+        try:
+            self._window = window = window or await chat.window("parts", explain=True)
+        except NotFound:
+            if self._window:
+                raise
+            return request_context  # The app has brought its own messages, and nothing is stored.
+        messages = await self._in_window(chat, window, request_context.messages)
+        stale = _claude_signatures(with_stale_thinking(window, model))
+        return replace(request_context, messages=[*_without_thinking(messages, stale)])
 
     async def after_run(
         self, ctx: RunContext[Any], *, result: AgentRunResult[Any]
     ) -> AgentRunResult[Any]:
-        await self._save(result.new_messages())
+        await self._save(self._chat or await self._context.latest(), result.new_messages())
         return result
 
+    async def _in_window(
+        self, chat: AsyncContext, window: Window, given: list[ModelMessage]
+    ) -> list[ModelMessage]:
+        """Return the messages of a request as the window has them."""
+        self._first_version = self._first_version or window.version
+        differs = any(map(is_recalled, window.messages))
+        differs |= any(map(is_compressed, window.explanation))
+        # The first call's settings may have rewritten the window just before the first append.
+        if window.body["rewritten_version"] < max(1, self._first_version - 1) and not differs:
+            return given
+        stored = await _stored_in(chat, window)
+        if any(map(_is_foreign, stored)):
+            return await _converted(chat)
+        return self._fitted(given, _to_model_messages(stored))
+
     async def _save(
-        self, messages: Iterable[ModelMessage], wants_window: bool = False
+        self, chat: AsyncContext, messages: Iterable[ModelMessage], wants_window: bool = False
     ) -> Window | None:
         """Append what is new. Returns the window after it, if that is wanted and there was any."""
         new, window = [], None
@@ -158,9 +191,9 @@ class _Run(AbstractCapability[Any]):
             dumped = json.loads(ModelMessagesTypeAdapter.dump_json([each for _, each in new]))
             stored = [list(_stored(each)) for each in dumped]
             if wants_window:
-                window = await self._chat.step("parts", stored, explain=True)
-            appended = (window and window.appended) or await self._chat.append(stored)
-            self._first_version = self._first_version or appended.version
+                window = await chat.step("parts", stored, window=self._window, explain=True)
+            else:
+                await chat.append(stored, window=self._window)
             self._known.update(key for message, _ in new for key in _keys(message))
         return window
 
@@ -200,6 +233,47 @@ class _Run(AbstractCapability[Any]):
             if parts:
                 fitted.append(replace(message, parts=parts))
         return fitted
+
+
+def _instructions(parameters: ModelRequestParameters) -> str:
+    texts = [part.content for part in parameters.instruction_parts or ()]
+    return "\n\n".join(filter(None, [*texts, parameters.prompted_output_instructions]))
+
+
+def _tools(parameters: ModelRequestParameters) -> list[JsonObject]:
+    """The definitions that the model reads: the visible tools, and the schema of the output."""
+    visible = {*parameters.declared_tool_defs, *parameters.revealed_tool_names}
+    tools = [
+        function_definition(name, tool.description, tool.parameters_json_schema)
+        for name, tool in parameters.tool_defs.items()
+        if name in visible
+    ]
+    if (output := parameters.output_object) and parameters.output_mode == "native":
+        tools.append(function_definition("output_schema", output.description, output.json_schema))
+    return tools
+
+
+def _claude_signatures(stored: Iterable[JsonObject]) -> set[str]:
+    """The signatures of Claude's thinking in these stored messages."""
+    return {
+        part["signature"]
+        for outline in filter(None, map(_find_outline, stored))
+        if "claude" in (outline.get("model_name") or "")
+        for part in outline["parts"]
+        if part.get("signature")
+    }
+
+
+def _without_thinking(
+    messages: Iterable[ModelMessage], signatures: set[str]
+) -> Iterator[ModelMessage]:
+    for message in messages:
+        parts = [
+            part
+            for part in message.parts
+            if not (isinstance(part, ThinkingPart) and part.signature in signatures)
+        ]
+        yield message if len(parts) == len(message.parts) else replace(message, parts=parts)
 
 
 def _is_shortened(content: Any) -> bool:
